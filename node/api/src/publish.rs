@@ -14,7 +14,8 @@
 //! With `reconnect`, the response begins as soon as the publication has, and names its epoch (the publication's number). The
 //! node's shutdown then leaves the publication open, and the client continues it on the next node with `resume`. With `stored`
 //! the client has its objects on disk, so its own end leaves the publication open too, unless the body is complete. If another
-//! publisher takes over, or nodes hold different objects under the same ids, the error says from which object on to publish again.
+//! publisher takes over, or nodes hold different objects under the same ids, the error says from which object on to
+//! publish again.
 //!
 //! With `parts`, the body comes as an [upload](super::uploads), and the response says in lines what happens.
 

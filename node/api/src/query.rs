@@ -134,7 +134,8 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             }
             "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
             _ => {
-                let known = "framing, source_framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, stored, parts, resume, replay and age";
+                let known = "framing, source_framing, mode, integrity, object_size, receivers, timeout, keep, \
+                    reconnect, stored, parts, resume, replay and age";
                 return Err(unknown_parameter(&key, known));
             }
         }

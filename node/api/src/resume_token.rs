@@ -105,7 +105,8 @@ impl ResumeToken {
         }
     }
 
-    /// Advances the time, for a listener that has received all that has arrived. `is_in_sync` means that no writer is lost or late.
+    /// Advances the time, for a listener that has received all that has arrived. `is_in_sync` means that no writer is
+    /// lost or late.
     pub(super) fn advance(&mut self, now_ms: u64, is_in_sync: bool) {
         match self.in_sync_since_ms {
             _ if !is_in_sync => self.in_sync_since_ms = None,
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_bookmarks() {
+    fn other_texts_are_no_tokens() {
         let crowd: String = (0..=WRITERS_MAX).map(|writer| format!("_{writer:x}-1-1")).collect();
         for text in ["", "v", "7:3", "7_", "7_a", "7_a-b-c-d", "7vv", &format!("7{crowd}")] {
             assert_eq!(text.parse::<ResumeToken>(), Err(()), "{text}");

@@ -118,7 +118,8 @@ impl Route {
         Self { http_port: HttpPort::Guarded, ..self }
     }
 
-    /// A view of the library: the HTTP port and the library's page show it, but the socket's group and tokens have no right to it.
+    /// A view of the library: the HTTP port and the library's page show it, but the socket's group and tokens have no
+    /// right to it.
     const fn library_view(self) -> Self {
         Self { http_port: HttpPort::Open, is_for_library_page: true, ..self }
     }

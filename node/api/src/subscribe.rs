@@ -223,7 +223,8 @@ impl Output {
                 biased;
                 item = self.subscriber.take_next() => item,
                 () = sleep_until_deadline(deadline) => {
-                    self.end = Some(if self.publisher_lost_at.is_some() { end_without_publisher(&self.subscriber) } else { "timeout" });
+                    let is_lost = self.publisher_lost_at.is_some();
+                    self.end = Some(if is_lost { end_without_publisher(&self.subscriber) } else { "timeout" });
                     continue;
                 }
             };

@@ -259,7 +259,8 @@ impl Source {
     }
 }
 
-/// The newest publication of `track`, if that has ended with the [mark of a lost source](crate::ingest::live_track::PauseReason::Lost).
+/// The newest publication of `track`, if that has ended with the [mark of a lost
+/// source](crate::ingest::live_track::PauseReason::Lost).
 async fn failed_epoch(node: &Node, track: TrackName) -> Option<u64> {
     let tracks = node.known_tracks().await.ok()?.tracks;
     let known = tracks.iter().find(|known| known.track == track.as_str())?;

@@ -196,7 +196,7 @@ fn label(figures: &TrackFigures) -> TrackLabel {
 async fn register_library(registry: &mut Registry, node: &Node) {
     let Some(library) = node.library() else { return };
     let (Ok(view), Ok(jobs)) = (library.view().await, library.jobs().await) else { return };
-    let packages = view.roots.iter().map(|root| root.packages).sum();
+    let packages: usize = view.roots.iter().map(|root| root.packages).sum();
     register_gauge(registry, "library_packages", "Complete packages in the shared folders", packages);
     let (states, rate) = (Family::<Label, Gauge>::default(), jobs.jobs.iter().map(|job| job.rate).sum::<f64>());
     for job in &jobs.jobs {

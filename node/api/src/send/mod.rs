@@ -180,7 +180,10 @@ async fn run_transfer(
         tokio::select! {
             begun = &mut beginning, if !has_begun => {
                 has_begun = true;
-                let message = begun.map_or_else(|error| NodeMessage::Refused(error.view()), |job| NodeMessage::Begun(Box::new(job)));
+                let message = match begun {
+                    Ok(job) => NodeMessage::Begun(Box::new(job)),
+                    Err(error) => NodeMessage::Refused(error.view()),
+                };
                 messages.send(message).await.ok()?;
             }
             request = reads.recv(), if has_begun || !reads.is_closed() => match request {

@@ -16,7 +16,7 @@ use super::{
     listing::{self, ListError},
     targets::{Targets, parts},
 };
-use crate::{Shared, body, error::ApiError, json_view, streaming};
+use crate::{Shared, body, error::ApiError, json_view, query::NoQuery, streaming};
 
 /// Answers when the files are hashed and the job has begun. Until then, a disconnect cancels the transfer.
 pub(crate) async fn send(

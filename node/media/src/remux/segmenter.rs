@@ -10,7 +10,8 @@ use super::{
 /// A file's time line begins at most this many ticks before its key frame, to take sound that the source sends late.
 const SOUND_LAG_MAX: i64 = TICKS_PER_S;
 
-/// The sound that waits for a file's first key frame is limited to so many ticks, and bytes. A demuxer waits as long for that frame.
+/// The sound that waits for a file's first key frame is limited to so many ticks, and bytes. A demuxer waits as long for
+/// that frame.
 const EARLY_TICKS_MAX: i64 = 15 * TICKS_PER_S;
 const EARLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -56,7 +57,8 @@ struct File {
     shape: Geometry,
 }
 
-/// Sound that has come before the key frame with which its file begins. A demuxer releases a picture only when the next one comes.
+/// Sound that has come before the key frame with which its file begins. A demuxer releases a picture only when the next
+/// one comes.
 #[derive(Debug, Default)]
 struct EarlySound {
     samples: VecDeque<Sample>,

@@ -62,7 +62,8 @@ impl Sender {
     /// The session description. A stream's control URL is `stream=N`.
     #[must_use]
     pub fn describe(&self) -> String {
-        let session = "v=0\r\no=- 0 0 IN IP4 0.0.0.0\r\ns=Banyan\r\nc=IN IP4 0.0.0.0\r\nt=0 0\r\na=control:*\r\na=range:npt=now-\r\n";
+        let session = "v=0\r\no=- 0 0 IN IP4 0.0.0.0\r\ns=Banyan\r\nc=IN IP4 0.0.0.0\r\nt=0 0\r\n\
+            a=control:*\r\na=range:npt=now-\r\n";
         let media = self.streams.iter().enumerate().filter_map(|(index, rtp)| {
             Some(format!("{}a=control:stream={index}\r\n", rtp.as_ref()?.packetizer.describe()))
         });

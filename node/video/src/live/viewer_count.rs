@@ -1,6 +1,7 @@
 //! Counts a track's viewers and recorders in the whole mesh, for the screen sharing page.
 //!
-//! The sharing node sends the nodes of the track's relay tree (its members) the request [`REQUEST`], whose payload is the track's name.
+//! The sharing node sends the nodes of the track's relay tree (its members) the request [`REQUEST`], whose payload is the
+//! track's name.
 
 use std::time::Duration;
 

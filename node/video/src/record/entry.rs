@@ -1,4 +1,5 @@
-//! One recording: its name, its two files, and its entry in the ledger (the list of what this node has recorded). Every call blocks.
+//! One recording: its name, its two files, and its entry in the ledger (the list of what this node has recorded). Every
+//! call blocks.
 
 use std::{
     fs::{self, File},
