@@ -30,7 +30,7 @@ use banyan_gossip::TrackName;
 use banyan_media::Piece;
 use banyan_proto::{
     relay::{Mark, Mode, Terms},
-    views::{Published, View, delivery::Delivery, uploads::Accepted},
+    views::{Published, delivery::Delivery, uploads::Accepted},
 };
 use banyan_runtime::{
     Node, NodeError, Publisher,
@@ -439,7 +439,6 @@ impl Source {
     }
 
     /// The next whole object of what has arrived. Once the body has ended, the next object of its rest.
-
     fn next_piece(&mut self) -> Result<Option<Piece>, ApiError> {
         let object = match self.cutter.next_object()? {
             None if self.has_ended => self.cutter.finish()?,
