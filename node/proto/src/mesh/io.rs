@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName, op::UserEvent};
 use banyan_tree::Right;
 
-use super::{AddressBook, ConnectorConfig, Control, LinkConfig, explain::offload::Volume, uplink::Traffic};
+use super::{AddressBook, Control, explain::offload::Volume, uplink::Traffic};
 use crate::relay::Terms;
 
 /// The default number of slots, and the upper limit applied to the number that any peer advertises.
@@ -40,16 +40,10 @@ pub struct Config {
     pub gossip: banyan_gossip::Config,
     /// Settings of the trees.
     pub tree: banyan_tree::Config,
-    /// Settings for link liveness.
-    pub links: LinkConfig,
-    /// The settings for dialling.
-    pub connector: ConnectorConfig,
+    /// Number of links to keep to random members, in addition to the links of trees; 0 disables random links.
+    pub max_links: usize,
     /// Maximum number of links, counting both dialled and accepted ones.
     pub links_total_max: usize,
-    /// Idle time after which this node proposes to the peer to close an unused link.
-    pub link_idle: Duration,
-    /// Timeout for leaving the mesh.
-    pub leave_timeout: Duration,
 }
 
 impl Config {
@@ -67,11 +61,8 @@ impl Config {
             bootstraps: 0,
             address_book: AddressBook::default(),
             tree: banyan_tree::Config::default(),
-            links: LinkConfig::default(),
-            connector: ConnectorConfig::default(),
+            max_links: 6,
             links_total_max: 512,
-            link_idle: Duration::from_secs(30),
-            leave_timeout: Duration::from_secs(2),
         }
     }
 }

@@ -56,10 +56,11 @@ use fairness::Fairness;
 pub use forgotten::{Forgotten, VERDICTS_MAX, Verdict};
 pub use history::{Ages, History};
 pub use io::{CAPACITY_CEILING, Config, Event, Input, Output, RequestError, TRACKS_MAX};
+#[cfg(test)]
+pub(crate) use links::{LINK_LOST_AFTER, PING_AFTER};
 pub use links::{
-    Link, LinkConfig, Links,
+    Link, Links,
     address_book::{AddressBook, CONTACTS_MAX},
-    connector::ConnectorConfig,
     session::{Session, supersedes},
 };
 use links::{WatchEvent, backpressure::Backpressure, connector::Connector};
@@ -156,7 +157,7 @@ impl Mesh {
         let life = me.incarnation;
         let gossip = Gossip::new(me, config.gossip.clone(), Arc::clone(&keys), rng.fork(), now);
         let connector =
-            Connector::new(peer, config.connector.clone(), config.bootstraps, &config.address_book, rng.fork(), now);
+            Connector::new(peer, config.max_links, config.bootstraps, &config.address_book, rng.fork(), now);
         let mut mesh = Self {
             me: peer,
             rng,
@@ -181,7 +182,7 @@ impl Mesh {
             sites: Sites::default(),
             backpressure: Backpressure::new(),
             uplink: Uplink::new(now),
-            links: Links::new(config.links),
+            links: Links::default(),
             connector,
             addresses: Vec::new(),
             wanted_links: BTreeSet::new(),
@@ -199,7 +200,7 @@ impl Mesh {
             summon_limiter: SummonLimiter::new(now),
             leaving: None,
             left: false,
-            next_idle_check: now + config.link_idle / links::dialing::IDLE_CHECKS,
+            next_idle_check: now + links::dialing::IDLE_CHECK_INTERVAL,
             outputs: VecDeque::new(),
             config,
         };

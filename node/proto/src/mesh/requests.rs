@@ -12,7 +12,7 @@ use banyan_gossip::{
 };
 use banyan_tree::{Right, Rules, Tree};
 
-use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
+use super::{CAPACITY_CEILING, Control, Mesh, RequestError, TRACKS_MAX};
 use crate::relay::{Mode, Terms};
 
 /// Maximum random step from the greatest known epoch to a new one. It is short, so that epochs do not run ahead of the clock.
@@ -21,6 +21,8 @@ const EPOCH_STEP_MAX: u64 = 16_000;
 const CLOCK_STEP_MAX: u64 = 1_000;
 /// Peers' epochs from this value up are ignored: no clock gets that far, and there must be room for greater epochs.
 const EPOCH_SEEN_MAX: u64 = 1 << 62;
+/// Timeout for leaving the mesh.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Mesh {
     /// Becomes the origin of a track. Returns the publishing epoch.
@@ -257,9 +259,8 @@ impl Mesh {
         if self.links.link(&peer).is_some() || self.connector.is_dialling(&peer) {
             return true;
         }
-        let dial = self.connector.dial_now(now, self.gossip.table(), peer);
-        let Some(Dial::Peer(peer, addresses)) = dial else { return false };
-        self.outputs.push_back(Output::Dial { peer, addresses });
+        let Some(dial) = self.connector.dial_now(now, self.gossip.table(), peer) else { return false };
+        self.outputs.push_back(dial);
         true
     }
 
@@ -347,7 +348,7 @@ impl Mesh {
     /// Leaves the mesh gracefully, after handing children over. Ends with [`super::Output::Left`].
     pub fn leave(&mut self, now: Instant) {
         if self.leaving.is_none() {
-            self.leaving = Some(now + self.config.leave_timeout);
+            self.leaving = Some(now + LEAVE_TIMEOUT);
             self.all_trees(now, || banyan_tree::Input::Leave);
             self.settle(now);
         }

@@ -551,7 +551,7 @@ impl Builder {
         config.tree.max_depth = self.max_depth;
         config.tree.doubts = true;
         config.tree.rules = Arc::new(self.rules.clone());
-        config.connector.max_links = usize::from(self.max_links);
+        config.max_links = usize::from(self.max_links);
         config
     }
 }
@@ -585,7 +585,7 @@ impl Default for Builder {
             root_slots: mesh.tree.root_slots,
             max_delay: TrackConfig::default().behind_max,
             max_depth: mesh.tree.max_depth,
-            max_links: u16::try_from(mesh.connector.max_links).expect("the default is small"),
+            max_links: u16::try_from(mesh.max_links).expect("the default is small"),
             forget_after: None,
             mesh: mesh.mesh,
             keys: None,

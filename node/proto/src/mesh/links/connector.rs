@@ -12,40 +12,20 @@ use std::{
 
 use banyan_gossip::{PeerId, backoff, table::PeerTable};
 
-use crate::mesh::{AddressBook, Link, Links};
+use crate::mesh::{AddressBook, Link, Links, Output};
 
-/// Settings for dialling peers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConnectorConfig {
-    /// Number of links to keep to random members, in addition to the links of trees; 0 disables random links.
-    pub max_links: usize,
-    /// Initial and maximum backoff after a failed dial.
-    pub backoff: (Duration, Duration),
-    /// Maximum number of concurrent dials; dials for trees are exempt.
-    pub dials_max: usize,
-    /// `(normal, fast)`: the intervals between liveness probes of a random unlinked peer. After many deaths, `fast` applies for
-    /// the time `alarm`. Only a probe detects a node that has died together with all its neighbours.
-    pub probe: (Duration, Duration),
-    /// How long the faster probe interval applies after many deaths.
-    pub alarm: Duration,
-    /// Interval between dials of dead members. A bootstrap address is redialled at a multiple of this interval. In a large mesh
-    /// the nodes share the redials, so each node waits longer.
-    pub revisit: Duration,
-}
-
-impl Default for ConnectorConfig {
-    fn default() -> Self {
-        Self {
-            max_links: 6,
-            backoff: (Duration::from_secs(1), Duration::from_secs(30)),
-            dials_max: 4,
-            probe: (Duration::from_secs(30), Duration::from_millis(500)),
-            alarm: Duration::from_secs(20),
-            revisit: Duration::from_secs(2),
-        }
-    }
-}
-
+/// Initial and maximum backoff after a failed dial.
+const DIAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Maximum number of concurrent dials; dials for trees are exempt.
+const DIALS_MAX: usize = 4;
+/// `(normal, fast)`: the intervals between liveness probes of a random unlinked peer. After many deaths, `fast` applies for
+/// [`ALARM_DURATION`]. Only a probe detects a node that has died together with all its neighbours.
+const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(500));
+/// How long the faster probe interval applies after many deaths.
+const ALARM_DURATION: Duration = Duration::from_secs(20);
+/// Interval between dials of dead members. A bootstrap address is redialled at a multiple of this interval. In a large mesh
+/// the nodes share the redials, so each node waits longer.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Size limit of each of three maps: discovered peers that are not in the table, backoffs, and dead peers.
 const REMEMBERED_MAX: usize = 1024;
 /// Number of random peers drawn from the table for each missing link. A drawn peer may already be linked.
@@ -54,19 +34,19 @@ const SAMPLES_PER_LINK: usize = 4;
 const REDIAL_GONE_FOR: Duration = Duration::from_hours(24);
 /// The pause between dials of a departed peer is its absence divided by this: most restarts are short.
 const ABSENCE_DIVISOR: u32 = 8;
-/// The longest such pause, in units of [`ConnectorConfig::revisit`].
+/// The longest such pause, in units of [`REDIAL_INTERVAL`].
 const DEPARTED_PAUSE_MAX: u32 = 5;
 /// Maximum concurrent dials of dead or departed peers, while this node is starting or has no link. Dialling a machine that is
 /// switched off takes seconds.
 const GONE_DIALS_MAX: usize = 16;
 /// Duration of the start phase, in which the whole address book is dialled.
 const START_PHASE: Duration = Duration::from_secs(10);
-/// Up to this mesh size, each node redials dead peers every [`ConnectorConfig::revisit`]. In a larger mesh the interval grows,
+/// Up to this mesh size, each node redials dead peers every [`REDIAL_INTERVAL`]. In a larger mesh the interval grows,
 /// so that the total rate of redials stays the same.
 const REDIALLERS_MAX: usize = 16;
 /// After this time without any link, a node redials dead or departed peers at a quarter of the rate.
 const ALONE_LONG: Duration = Duration::from_secs(60);
-/// Range of the interval between redials of a bootstrap address, in units of [`ConnectorConfig::revisit`].
+/// Range of the interval between redials of a bootstrap address, in units of [`REDIAL_INTERVAL`].
 /// The interval grows with the mesh, so that the bootstrap node's load stays constant.
 const BOOTSTRAP_REDIAL_RANGE: (u32, u32) = (30, 300);
 /// A link that breaks sooner than this counts as a dial that failed. Two nodes with one identity, for example, take each
@@ -130,20 +110,12 @@ impl Bootstrap {
     }
 }
 
-/// A dial to make.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Dial {
-    /// This peer at these addresses.
-    Peer(PeerId, Vec<String>),
-    /// The bootstrap address of this index.
-    Bootstrap(usize),
-}
-
 /// Decides whom to dial.
 #[derive(Debug)]
 pub(crate) struct Connector {
     me: PeerId,
-    config: ConnectorConfig,
+    /// See [`Config::max_links`](crate::mesh::Config::max_links).
+    max_links: usize,
     rng: fastrand::Rng,
     bootstraps: Vec<Bootstrap>,
     discovered: BTreeMap<PeerId, DiscoveredPeer>,
@@ -161,7 +133,7 @@ pub(crate) struct Connector {
     redials: BTreeSet<PeerId>,
     probe_at: Instant,
     alarmed_until: Instant,
-    /// The number of recent deaths, each within [`ConnectorConfig::alarm`] of the previous one, and the time of the last death.
+    /// The number of recent deaths, each within [`ALARM_DURATION`] of the previous one, and the time of the last death.
     deaths: (u32, Instant),
     /// Consecutive successful probes since probing sped up. Each doubles the probe interval, because most deaths are isolated.
     answered_probes: u32,
@@ -173,7 +145,7 @@ pub(crate) struct Connector {
 impl Connector {
     pub(crate) fn new(
         me: PeerId,
-        config: ConnectorConfig,
+        max_links: usize,
         bootstraps: usize,
         book: &AddressBook,
         rng: fastrand::Rng,
@@ -186,7 +158,7 @@ impl Connector {
         }
         Self {
             me,
-            config,
+            max_links,
             rng,
             bootstraps,
             discovered: BTreeMap::new(),
@@ -233,10 +205,10 @@ impl Connector {
     }
 
     /// Starts a dial of `peer` at once, ignoring backoff and limits. Returns `None` if no address is known.
-    pub(crate) fn dial_now(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) -> Option<Dial> {
+    pub(crate) fn dial_now(&mut self, now: Instant, peers: &PeerTable, peer: PeerId) -> Option<Output> {
         let addresses = self.addresses(peers, &peer)?;
         self.dialling.insert(peer, now);
-        Some(Dial::Peer(peer, addresses))
+        Some(Output::Dial { peer, addresses })
     }
 
     pub(crate) fn is_dialling(&self, peer: &PeerId) -> bool {
@@ -302,18 +274,18 @@ impl Connector {
         self.remember_gone(now, peers, peer, false);
         self.wake(now);
         let (before, last) = self.deaths;
-        self.deaths = (if now < last + self.config.alarm { before.saturating_add(1) } else { 1 }, now);
+        self.deaths = (if now < last + ALARM_DURATION { before.saturating_add(1) } else { 1 }, now);
         // Links lead to random members, so the fraction of dead members is the probability that a given neighbour is dead.
         let dead = f64::from(self.deaths.0);
         let live = peers.live_len() as f64;
-        if live * (dead / (dead + live)).powf(self.config.max_links as f64) < UNNOTICED_DEATHS_ALARM {
+        if live * (dead / (dead + live)).powf(self.max_links as f64) < UNNOTICED_DEATHS_ALARM {
             return;
         }
         if self.alarmed_until <= now {
             self.probe_at = now;
             self.answered_probes = 0;
         }
-        self.alarmed_until = now + self.config.alarm;
+        self.alarmed_until = now + ALARM_DURATION;
     }
 
     /// Records the loss of the link to `peer`, and starts a backoff.
@@ -324,7 +296,7 @@ impl Connector {
         } else {
             // After a short-lived link, keep counting the node as isolated, and do not redial gone members at once.
             self.alone_since.get_or_insert(now);
-            self.revisit_at = self.revisit_at.max(now + self.config.revisit / 2);
+            self.revisit_at = self.revisit_at.max(now + REDIAL_INTERVAL / 2);
         }
         for index in 0..self.bootstraps.len() {
             if self.bootstraps[index].peer == Some(peer) {
@@ -344,7 +316,7 @@ impl Connector {
     pub(crate) fn on_dial_failed(&mut self, now: Instant, peer: PeerId) {
         self.dialling.remove(&peer);
         if self.probes.remove(&peer) {
-            self.probe_at = self.probe_at.min(now + self.config.probe.1);
+            self.probe_at = self.probe_at.min(now + PROBE_INTERVALS.1);
             self.answered_probes = 0;
         }
         self.discovered.remove(&peer);
@@ -390,7 +362,7 @@ impl Connector {
     }
 
     fn next_backoff(&mut self, now: Instant, failures: u32) -> Retry {
-        let full = backoff(self.config.backoff, failures);
+        let full = backoff(DIAL_BACKOFF, failures);
         // Jitter on half of the wait, so that nodes that failed together do not retry together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
         Retry { failures: failures + 1, until: now + wait }
@@ -411,7 +383,7 @@ impl Connector {
 
     /// Returns the dials that are due now. `random` is the number of links that no tree uses. Idempotent; never scans the whole
     /// table.
-    pub(crate) fn reconcile(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize) -> Vec<Dial> {
+    pub(crate) fn reconcile(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize) -> Vec<Output> {
         self.dialling.retain(|_, since| now.saturating_duration_since(*since) < DIAL_TIMEOUT);
         self.probes.retain(|peer| self.dialling.contains_key(peer));
         self.redials.retain(|peer| self.dialling.contains_key(peer));
@@ -423,7 +395,7 @@ impl Connector {
         self.probe(now, peers, links, &mut dials);
         // Backoffs end and dials time out without an event of their own.
         let again = now + Duration::from_secs(1);
-        let probes = self.config.max_links > 0;
+        let probes = self.max_links > 0;
         let next = if probes { self.probe_at.clamp(now, again) } else { again };
         let span = self.discovery_spread(peers, links);
         let candidates = self.discovered.values().map(|candidate| candidate.dial_time(span)).filter(|due| *due > now);
@@ -431,9 +403,9 @@ impl Connector {
         dials
     }
 
-    fn dial_bootstraps(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
+    fn dial_bootstraps(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Output>) {
         let (least, most) = BOOTSTRAP_REDIAL_RANGE;
-        let pause = self.config.revisit * u32::try_from(peers.live_len()).unwrap_or(most).clamp(least, most);
+        let pause = REDIAL_INTERVAL * u32::try_from(peers.live_len()).unwrap_or(most).clamp(least, most);
         for (index, entry) in self.bootstraps.iter_mut().enumerate() {
             // A second connection would replace the link and interrupt the tracks that depend on it.
             if let Some(peer) = entry.joined_through.take_if(|peer| !entry.dialling && links.link(peer).is_some()) {
@@ -453,19 +425,19 @@ impl Connector {
                 continue;
             }
             entry.dialling = true;
-            dials.push(Dial::Bootstrap(index));
+            dials.push(Output::DialBootstrap(index));
         }
     }
 
     /// The period over which dials of discovered peers are spread. Otherwise all members would dial the same peer at once.
     fn discovery_spread(&self, peers: &PeerTable, links: &Links) -> Duration {
         let (lacking, enough) = DISCOVERED_DIAL_INTERVAL;
-        let has_enough = links.len() + self.dialling.len() - self.redials.len() >= self.config.max_links.max(1);
+        let has_enough = links.len() + self.dialling.len() - self.redials.len() >= self.max_links.max(1);
         let others = (peers.live_len() + self.discovered.len()).saturating_sub(2);
         (if has_enough { enough } else { lacking }).mul_f64(others as f64)
     }
 
-    fn dial_discovered(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
+    fn dial_discovered(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Output>) {
         self.discovered.retain(|peer, _| peers.live(peer).is_none() && links.link(peer).is_none());
         let span = self.discovery_spread(peers, links);
         let due = self.discovered.iter().filter(|(_, candidate)| candidate.dial_time(span) <= now);
@@ -476,8 +448,8 @@ impl Connector {
         }
     }
 
-    fn dial_members(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize, dials: &mut Vec<Dial>) {
-        let wanted = self.config.max_links.saturating_sub(random + self.dialling.len() - self.redials.len());
+    fn dial_members(&mut self, now: Instant, peers: &PeerTable, links: &Links, random: usize, dials: &mut Vec<Output>) {
+        let wanted = self.max_links.saturating_sub(random + self.dialling.len() - self.redials.len());
         let before = dials.len();
         for _ in 0..SAMPLES_PER_LINK * wanted {
             if dials.len() - before >= wanted {
@@ -497,20 +469,19 @@ impl Connector {
 
     /// Redials dead and departed peers. After a partition or a power cut, peers consider each other dead, so one of
     /// them must dial anyway.
-    fn dial_gone(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
+    fn dial_gone(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Output>) {
         if links.is_empty() && self.alone_since.is_none() {
             self.revisit_at = now;
         }
         self.alone_since = if links.is_empty() { Some(self.alone_since.unwrap_or(now)) } else { None };
-        if now < self.revisit_at || (self.config.max_links == 0 && self.alone_since.is_none()) {
+        if now < self.revisit_at || (self.max_links == 0 && self.alone_since.is_none()) {
             return;
         }
         let pause = match self.alone_since {
-            Some(since) if now.saturating_duration_since(since) < ALONE_LONG => self.config.revisit,
-            Some(_) => self.config.revisit * 4,
+            Some(since) if now.saturating_duration_since(since) < ALONE_LONG => REDIAL_INTERVAL,
+            Some(_) => REDIAL_INTERVAL * 4,
             None => {
-                self.config.revisit
-                    * u32::try_from(peers.live_len() / REDIALLERS_MAX).unwrap_or(u32::MAX).clamp(1, 1_000)
+                REDIAL_INTERVAL * u32::try_from(peers.live_len() / REDIALLERS_MAX).unwrap_or(u32::MAX).clamp(1, 1_000)
             }
         };
         self.revisit_at = now + pause / 2 + pause.mul_f64(self.rng.f64());
@@ -539,7 +510,7 @@ impl Connector {
             if let Some(addresses) = self.addresses(peers, &peer) {
                 self.dialling.insert(peer, now);
                 self.redials.insert(peer);
-                dials.push(Dial::Peer(peer, addresses));
+                dials.push(Output::Dial { peer, addresses });
             }
         }
     }
@@ -547,12 +518,11 @@ impl Connector {
     /// The departed peer to dial now, if one is due: the one that has not been dialled for the greatest part of its absence.
     /// So a recent departure gets most dials, and no peer is skipped forever.
     fn next_departed(&self, now: Instant, links: &Links) -> Option<PeerId> {
-        let revisit = self.config.revisit;
         let mut next = None;
         for (peer, lost) in &self.gone {
             let absence = now.saturating_duration_since(lost.since);
             let waited = now.saturating_duration_since(lost.dialled);
-            let pause = (absence / ABSENCE_DIVISOR).clamp(revisit, revisit * DEPARTED_PAUSE_MAX);
+            let pause = (absence / ABSENCE_DIVISOR).clamp(REDIAL_INTERVAL, REDIAL_INTERVAL * DEPARTED_PAUSE_MAX);
             if lost.left && waited > pause && links.link(peer).is_none() && !self.dialling.contains_key(peer) {
                 let per_mille = waited.as_millis() * 1_000 / absence.as_millis().max(1);
                 next = next.max(Some((per_mille, lost.since, *peer)));
@@ -561,11 +531,11 @@ impl Connector {
         next.map(|(.., peer)| peer)
     }
 
-    fn probe(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {
-        if self.config.max_links == 0 || now < self.probe_at {
+    fn probe(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Output>) {
+        if self.max_links == 0 || now < self.probe_at {
             return;
         }
-        let (calm, alarmed) = self.config.probe;
+        let (calm, alarmed) = PROBE_INTERVALS;
         let interval = if now < self.alarmed_until { backoff((alarmed, calm), self.answered_probes) } else { calm };
         self.probe_at = now + interval / 2 + interval.mul_f64(self.rng.f64());
         if let Some(peer) = (0..SAMPLES_PER_LINK).find_map(|_| self.sample_unlinked(peers, links)) {
@@ -577,15 +547,15 @@ impl Connector {
         }
     }
 
-    fn dial_if_due(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, dials: &mut Vec<Dial>) {
+    fn dial_if_due(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, dials: &mut Vec<Output>) {
         let waits = self.backoffs.get(&peer).is_some_and(|backoff| backoff.until > now);
         let under_way = self.dialling.len() - self.redials.len();
-        if waits || under_way >= self.config.dials_max || self.dialling.contains_key(&peer) {
+        if waits || under_way >= DIALS_MAX || self.dialling.contains_key(&peer) {
             return;
         }
         if let Some(addresses) = self.addresses(peers, &peer) {
             self.dialling.insert(peer, now);
-            dials.push(Dial::Peer(peer, addresses));
+            dials.push(Output::Dial { peer, addresses });
         }
     }
 }

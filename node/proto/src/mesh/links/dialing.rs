@@ -1,15 +1,19 @@
 //! Dialling the links that are needed, and releasing idle ones.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{State, Tree};
 
-use super::connector::Dial;
-use crate::mesh::{Control, Mesh, Output};
+use crate::mesh::{Control, Mesh};
 
-/// Number of scans for idle links in each [`link_idle`](crate::mesh::Config::link_idle).
-pub(in crate::mesh) const IDLE_CHECKS: u32 = 12;
+/// Idle time after which this node proposes to the peer to close an unused link.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between scans for idle links.
+pub(in crate::mesh) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2_500);
 /// The idle timeout is divided by this while a node has more than twice as many unused links as it may keep.
 const CROWDED_IDLE_DIVISOR: u32 = 6;
 
@@ -21,10 +25,10 @@ impl Mesh {
         }
         if self.connector.is_dialling(&peer) {
             self.wanted_links.insert(peer);
-        } else if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
+        } else if let Some(dial) = self.connector.dial_now(now, self.gossip.table(), peer) {
             self.wanted_links.insert(peer);
             self.links.note_dial(now);
-            self.outputs.push_back(Output::Dial { peer, addresses });
+            self.outputs.push_back(dial);
         } else {
             self.tree_input(now, track, banyan_tree::Input::ConnectFailed { peer });
         }
@@ -33,9 +37,9 @@ impl Mesh {
     /// Dials `peer` for a probe, a survey or a query. The link is released like any other once it is surplus.
     pub(in crate::mesh) fn dial_briefly(&mut self, now: Instant, peer: PeerId) {
         if !self.connector.is_dialling(&peer)
-            && let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer)
+            && let Some(dial) = self.connector.dial_now(now, self.gossip.table(), peer)
         {
-            self.outputs.push_back(Output::Dial { peer, addresses });
+            self.outputs.push_back(dial);
         }
     }
 
@@ -57,18 +61,13 @@ impl Mesh {
         // nodes would end up linked to each other.
         let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.links_in_use() };
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
-        for dial in self.connector.reconcile(now, self.gossip.table(), &self.links, random) {
-            self.outputs.push_back(match dial {
-                Dial::Peer(peer, addresses) => Output::Dial { peer, addresses },
-                Dial::Bootstrap(index) => Output::DialBootstrap(index),
-            });
-        }
+        self.outputs.extend(self.connector.reconcile(now, self.gossip.table(), &self.links, random));
     }
 
     /// Proposes to close surplus idle links; otherwise a bootstrap node would keep a link to every peer. With many links the
     /// timeout is shorter: each link costs both ends a ping a second, and adds one more copy of each broadcast.
     pub(in crate::mesh) fn release_idle_links(&mut self, now: Instant) {
-        self.next_idle_check = now + self.config.link_idle / IDLE_CHECKS;
+        self.next_idle_check = now + IDLE_CHECK_INTERVAL;
         let in_use = self.links_in_use();
         for peer in &in_use {
             if let Some(link) = self.links.link_mut(peer) {
@@ -76,11 +75,11 @@ impl Mesh {
             }
         }
         let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
-        let wanted = self.config.connector.max_links;
+        let wanted = self.config.max_links;
         let surplus = random.saturating_sub(2 * wanted.max(1));
         // If random links are switched off, peers depend on their link to the bootstrap node.
         let crowded = wanted > 0 && random > 4 * wanted;
-        let patience = if crowded { self.config.link_idle / CROWDED_IDLE_DIVISOR } else { self.config.link_idle };
+        let patience = if crowded { IDLE_TIMEOUT / CROWDED_IDLE_DIVISOR } else { IDLE_TIMEOUT };
         let idle = self.links.iter().filter(|(_, link)| now.saturating_duration_since(link.used) >= patience);
         let release = idle.filter(|(peer, _)| !in_use.contains(peer)).take(surplus);
         for peer in release.map(|(peer, _)| *peer).collect::<Vec<_>>() {

@@ -25,48 +25,27 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-/// Settings for the liveness checks of links.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LinkConfig {
-    /// Silence after which the parent of a fast track is pinged: slightly more than the heartbeat interval of a high-rate track.
-    /// For a slow track, twice the interval between its objects is used.
-    pub parent_ping: Duration,
-    /// Minimum silence before a parent is pinged. Normally the ping is sent after four times the interval between objects.
-    pub parent_ping_soonest: Duration,
-    /// Interval between pings to a parent that stays silent.
-    pub parent_ping_again: Duration,
-    /// Silence after which the dialling end pings a peer that is not a parent; also the interval between retries. The accepting
-    /// end waits 25 % longer. A node with more than 12 links pings idle links less often.
-    pub ping: Duration,
-    /// Interval of the pings that measure the round-trip time, even on a busy link.
-    pub measure: Duration,
-    /// Ping timeout for a parent, in addition to the round-trip time. When it expires, a backup parent is tried. After a late
-    /// response, the timeout is doubled for 30 s. It never exceeds three times this value.
-    pub parent_answer: Duration,
-    /// Silence after which the trees drop the parent of a fast track. The link stays open.
-    pub parent_lost: Duration,
-    /// A link is lost if nothing arrives for this long after a ping.
-    pub lost: Duration,
-    /// A timer that fires more than this late means that this node was starved of CPU time.
-    pub starved: Duration,
-}
-
-impl Default for LinkConfig {
-    fn default() -> Self {
-        Self {
-            parent_ping: Duration::from_millis(110),
-            parent_ping_soonest: Duration::from_millis(20),
-            parent_ping_again: Duration::from_millis(50),
-            ping: Duration::from_secs(1),
-            measure: Duration::from_secs(30),
-            parent_answer: Duration::from_millis(30),
-            parent_lost: Duration::from_millis(300),
-            lost: Duration::from_millis(3_200),
-            starved: Duration::from_millis(15),
-        }
-    }
-}
-
+/// Silence after which the parent of a fast track is pinged: slightly more than the heartbeat interval of a high-rate track.
+/// For a slow track, twice the interval between its objects is used.
+const PARENT_PING_AFTER: Duration = Duration::from_millis(110);
+/// Minimum silence before a parent is pinged. Normally the ping is sent after four times the interval between objects.
+const PARENT_PING_AFTER_MIN: Duration = Duration::from_millis(20);
+/// Interval between pings to a parent that stays silent.
+const PARENT_PING_INTERVAL: Duration = Duration::from_millis(50);
+/// Silence after which the dialling end pings a peer that is not a parent; also the interval between retries. The accepting
+/// end waits 25 % longer. A node with more than 12 links pings idle links less often.
+pub(crate) const PING_AFTER: Duration = Duration::from_secs(1);
+/// Interval of the pings that measure the round-trip time, even on a busy link.
+const RTT_PING_INTERVAL: Duration = Duration::from_secs(30);
+/// Ping timeout for a parent, in addition to the round-trip time. When it expires, a backup parent is tried. After a late
+/// response, the timeout is doubled for 30 s. It never exceeds three times this value.
+const PARENT_PING_TIMEOUT: Duration = Duration::from_millis(30);
+/// Silence after which the trees drop the parent of a fast track. The link stays open.
+const PARENT_LOST_AFTER: Duration = Duration::from_millis(300);
+/// A link is lost if nothing arrives for this long after a ping.
+pub(crate) const LINK_LOST_AFTER: Duration = Duration::from_millis(3_200);
+/// A timer that fires more than this late means that this node was starved of CPU time.
+const STARVED_AFTER: Duration = Duration::from_millis(15);
 /// Number of object intervals without data after which a parent is pinged.
 const MISSED_OBJECTS_MAX: u32 = 4;
 /// Upper limit of the estimated interval between a parent's objects.
@@ -80,7 +59,7 @@ const SLOW_ANSWER_FACTOR: u32 = 4;
 /// How long a slow answer to a ping delays giving up a parent.
 const SLOW_ANSWER_MEMORY: Duration = Duration::from_secs(3);
 
-/// Maximum number of pings on idle links per [`LinkConfig::ping`]. With more links the interval grows, at most by the factor
+/// Maximum number of pings on idle links per [`PING_AFTER`]. With more links the interval grows, at most by the factor
 /// [`STRETCH_MAX`]. A peer with many links is monitored by many nodes, so its death is still detected quickly.
 const IDLE_PINGS_MAX: u32 = 12;
 const STRETCH_MAX: u32 = 3;
@@ -160,94 +139,94 @@ impl Link {
         if due <= now { Some(now.saturating_duration_since(self.heard + self.slack)) } else { None }
     }
 
-    fn hear(&mut self, config: &LinkConfig, now: Instant) {
+    fn hear(&mut self, now: Instant) {
         self.slow_answer.take_if(|(at, _)| now > *at + SLOW_ANSWER_MEMORY);
         if let Some(asked) = self.unanswered_since.take() {
             let took = now.saturating_duration_since(asked);
             self.slow_answer = self.slow_answer.filter(|(_, slowest)| *slowest > took).or(Some((now, took)));
-            self.set_pace(config, self.pace * 2);
+            self.set_pace(self.pace * 2);
         }
         self.heard = self.heard.max(now);
     }
 
     /// Records `times` reads on data streams since the last call, the latest at `at`. Updates the mean read interval.
-    fn hear_data(&mut self, config: &LinkConfig, at: Instant, times: u32) {
+    fn hear_data(&mut self, at: Instant, times: u32) {
         let times = times.clamp(1, u32::from(u16::MAX));
         let sample = self.data_at.replace(at).map_or(self.pace, |before| at.saturating_duration_since(before) / times);
-        self.hear(config, at);
-        self.set_pace(config, (self.pace + sample.min(PACE_MAX) * times) / (1 + times));
+        self.hear(at);
+        self.set_pace((self.pace + sample.min(PACE_MAX) * times) / (1 + times));
     }
 
-    fn set_pace(&mut self, config: &LinkConfig, pace: Duration) {
+    fn set_pace(&mut self, pace: Duration) {
         self.pace = pace.min(PACE_MAX);
-        self.slack = self.silence_before_ping(config, true).saturating_sub(config.parent_ping) * 3 / 2;
+        self.slack = self.silence_before_ping(true).saturating_sub(PARENT_PING_AFTER) * 3 / 2;
     }
 
     /// The silence after which the peer is pinged.
-    fn silence_before_ping(&self, config: &LinkConfig, parent: bool) -> Duration {
-        let ping = if self.slack.is_zero() { config.ping } else { self.idle_ping };
+    fn silence_before_ping(&self, parent: bool) -> Duration {
+        let ping = if self.slack.is_zero() { PING_AFTER } else { self.idle_ping };
         match (parent, self.dialer) {
-            (true, _) => (self.pace * MISSED_OBJECTS_MAX)
-                .max(config.parent_ping_soonest)
-                .min(config.parent_ping.max(self.pace * 2)),
+            (true, _) => {
+                (self.pace * MISSED_OBJECTS_MAX).max(PARENT_PING_AFTER_MIN).min(PARENT_PING_AFTER.max(self.pace * 2))
+            }
             (false, true) => ping,
             // One ping with its answer is a sign of life for both ends.
             (false, false) => ping * 5 / 4,
         }
     }
 
-    fn next_ping(&self, config: &LinkConfig, parent: bool) -> Instant {
+    fn next_ping(&self, parent: bool) -> Instant {
         let Some(pinged) = self.pinged else {
             return self.since;
         };
-        let again = if parent { config.parent_ping_again + self.slack } else { config.ping };
+        let again = if parent { PARENT_PING_INTERVAL + self.slack } else { PING_AFTER };
         let due = if self.unanswered_since.is_some() {
             pinged + again
         } else {
-            self.heard + self.silence_before_ping(config, parent)
+            self.heard + self.silence_before_ping(parent)
         };
-        due.min(pinged + config.measure)
+        due.min(pinged + RTT_PING_INTERVAL)
     }
 
     /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: there, no user notices
     /// the short pauses of a busy machine, so they need no repair.
-    fn backup_deadline(&self, config: &LinkConfig) -> Option<Instant> {
-        if self.slack >= config.parent_lost {
+    fn backup_deadline(&self) -> Option<Instant> {
+        if self.slack >= PARENT_LOST_AFTER {
             return None;
         }
-        let asked = self.unanswered_since?.max(self.heard + self.silence_before_ping(config, true));
-        Some(asked + self.ping_timeout(config, asked) + self.rtt.unwrap_or_default())
+        let asked = self.unanswered_since?.max(self.heard + self.silence_before_ping(true));
+        Some(asked + self.ping_timeout(asked) + self.rtt.unwrap_or_default())
     }
 
     /// The current ping timeout for a parent, without the round-trip time.
-    fn ping_timeout(&self, config: &LinkConfig, now: Instant) -> Duration {
+    fn ping_timeout(&self, now: Instant) -> Duration {
         let lately = self.false_alarm.filter(|(at, _)| now.saturating_duration_since(*at) < FALSE_ALARM_MEMORY);
-        lately.map_or(config.parent_answer, |(_, answer)| answer)
+        lately.map_or(PARENT_PING_TIMEOUT, |(_, answer)| answer)
     }
 
     /// Doubles the ping timeout, because the parent was only late. A busy machine will be late again.
-    fn note_false_alarm(&mut self, config: &LinkConfig) {
-        let answer = 2 * self.ping_timeout(config, self.heard);
-        self.false_alarm = Some((self.heard, answer.min(3 * config.parent_answer)));
+    fn note_false_alarm(&mut self) {
+        let answer = 2 * self.ping_timeout(self.heard);
+        self.false_alarm = Some((self.heard, answer.min(3 * PARENT_PING_TIMEOUT)));
     }
 
     /// The time at which a silent parent is dropped. A parent that has just answered slowly is behind a full link, and gets more
     /// time: its orphans would only add to the load.
-    fn give_up_deadline(&self, config: &LinkConfig) -> Instant {
+    fn give_up_deadline(&self) -> Instant {
         let queueing = self
             .slow_answer
-            .map_or(Duration::ZERO, |(_, took)| (SLOW_ANSWER_FACTOR * took).min(config.parent_lost * 5 / 2));
-        self.heard + (config.parent_lost + self.slack).max(queueing)
+            .map_or(Duration::ZERO, |(_, took)| (SLOW_ANSWER_FACTOR * took).min(PARENT_LOST_AFTER * 5 / 2));
+        self.heard + (PARENT_LOST_AFTER + self.slack).max(queueing)
     }
 
-    fn deadline(&self, config: &LinkConfig, parent: bool) -> Instant {
+    fn deadline(&self, parent: bool) -> Instant {
         let left = match (parent, self.silence) {
-            (true, Silence::None) => self.backup_deadline(config).or(Some(self.give_up_deadline(config))),
-            (true, Silence::Noticed) => Some(self.give_up_deadline(config)),
+            (true, Silence::None) => self.backup_deadline().or(Some(self.give_up_deadline())),
+            (true, Silence::Noticed) => Some(self.give_up_deadline()),
             (true, Silence::GivenUp) | (false, _) => None,
         };
-        let lost = self.unanswered_since.map(|pinged| pinged + config.lost);
-        left.into_iter().chain(lost).fold(self.next_ping(config, parent), Instant::min)
+        let lost = self.unanswered_since.map(|pinged| pinged + LINK_LOST_AFTER);
+        left.into_iter().chain(lost).fold(self.next_ping(parent), Instant::min)
     }
 }
 
@@ -265,9 +244,8 @@ pub(crate) enum WatchEvent {
 }
 
 /// All links of this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Links {
-    config: LinkConfig,
     links: BTreeMap<PeerId, Link>,
     parents: BTreeSet<PeerId>,
     /// `parents` as a list, for the trees.
@@ -282,19 +260,6 @@ pub struct Links {
 }
 
 impl Links {
-    pub(crate) const fn new(config: LinkConfig) -> Self {
-        Self {
-            config,
-            links: BTreeMap::new(),
-            parents: BTreeSet::new(),
-            feeders: Vec::new(),
-            next: None,
-            must_reschedule: false,
-            nonce: 0,
-            tree_dials: VecDeque::new(),
-        }
-    }
-
     /// The link to a peer.
     #[must_use]
     pub fn link(&self, peer: &PeerId) -> Option<&Link> {
@@ -326,10 +291,10 @@ impl Links {
             graceful: false,
             heard: now,
             // Assume a fast track at first. The track still counts as fast after the first pong has doubled this interval.
-            pace: self.config.parent_ping / MISSED_OBJECTS_MAX,
+            pace: PARENT_PING_AFTER / MISSED_OBJECTS_MAX,
             data_at: None,
             slack: Duration::ZERO,
-            idle_ping: self.config.ping,
+            idle_ping: PING_AFTER,
             false_alarm: None,
             slow_answer: None,
             pinged: None,
@@ -365,7 +330,7 @@ impl Links {
         for peer in parents.difference(&self.parents) {
             if let Some(link) = self.links.get_mut(peer) {
                 // Restart the silence timer: before it became a parent, the peer may have been idle for a second.
-                link.hear(&self.config, now);
+                link.hear(now);
             }
         }
         self.feeders = parents.iter().copied().collect();
@@ -375,33 +340,32 @@ impl Links {
 
     /// Records a sign of life from `peer`. Returns whether the peer had been marked as silent.
     pub(crate) fn heard(&mut self, now: Instant, peer: &PeerId) -> bool {
-        self.record_sign_of_life(peer, |link, config| link.hear(config, now))
+        self.record_sign_of_life(peer, |link| link.hear(now))
     }
 
     /// Like [`Links::heard`], for `times` reads on data streams.
     pub(crate) fn heard_data(&mut self, at: Instant, times: u32, peer: &PeerId) -> bool {
-        self.record_sign_of_life(peer, |link, config| link.hear_data(config, at, times))
+        self.record_sign_of_life(peer, |link| link.hear_data(at, times))
     }
 
     /// Records a tree's heartbeat (`Pulse`) at the full rate. `peer` is then monitored as the parent of a fast track.
     pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
-        self.record_sign_of_life(peer, |link, config| link.set_pace(config, link.pace.min(config.parent_ping / 2)));
+        self.record_sign_of_life(peer, |link| link.set_pace(link.pace.min(PARENT_PING_AFTER / 2)));
     }
 
-    fn record_sign_of_life(&mut self, peer: &PeerId, hear: impl FnOnce(&mut Link, &LinkConfig)) -> bool {
+    fn record_sign_of_life(&mut self, peer: &PeerId, hear: impl FnOnce(&mut Link)) -> bool {
         let Some(link) = self.links.get_mut(peer) else {
             return false;
         };
         // A sign of life usually only postpones the deadline, so keep the old one and let [`Links::watch`] run early once. On a
         // slow link that would cost a wake-up for each object, so recompute the deadline there.
-        let before = link.silence_before_ping(&self.config, true);
-        self.must_reschedule |=
-            !link.slack.is_zero() && self.next == Some(link.deadline(&self.config, self.parents.contains(peer)));
-        hear(link, &self.config);
-        self.must_reschedule |= link.silence_before_ping(&self.config, true) < before;
+        let before = link.silence_before_ping(true);
+        self.must_reschedule |= !link.slack.is_zero() && self.next == Some(link.deadline(self.parents.contains(peer)));
+        hear(link);
+        self.must_reschedule |= link.silence_before_ping(true) < before;
         let silence = std::mem::replace(&mut link.silence, Silence::None);
         if silence == Silence::Noticed {
-            link.note_false_alarm(&self.config);
+            link.note_false_alarm();
         }
         silence != Silence::None
     }
@@ -421,35 +385,32 @@ impl Links {
     /// Checks the timers of all links. Returns the pings and timeouts that are due, ordered by peer id.
     pub(crate) fn watch(&mut self, now: Instant) -> Vec<WatchEvent> {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.saturating_duration_since(deadline));
-        let grant = if late > self.config.starved { late } else { Duration::ZERO };
-        let config = &self.config;
+        let grant = if late > STARVED_AFTER { late } else { Duration::ZERO };
+
         let count = (self.links.len() as u32).clamp(IDLE_PINGS_MAX, IDLE_PINGS_MAX * STRETCH_MAX);
         let mut findings = Vec::new();
         for (peer, link) in &mut self.links {
-            link.idle_ping = config.ping * count / IDLE_PINGS_MAX;
+            link.idle_ping = PING_AFTER * count / IDLE_PINGS_MAX;
             let parent = self.parents.contains(peer);
             link.heard = (link.heard + grant).min(now);
             link.unanswered_since = link.unanswered_since.map(|pinged| (pinged + grant).min(now));
-            if link.unanswered_since.is_some_and(|pinged| now.saturating_duration_since(pinged) >= config.lost) {
+            if link.unanswered_since.is_some_and(|pinged| now.saturating_duration_since(pinged) >= LINK_LOST_AFTER) {
                 findings.push(WatchEvent::Lost(*peer));
                 continue;
             }
-            if parent && now >= link.give_up_deadline(config) && link.silence < Silence::GivenUp {
+            if parent && now >= link.give_up_deadline() && link.silence < Silence::GivenUp {
                 link.silence = Silence::GivenUp;
                 findings.push(WatchEvent::GivenUp(*peer));
-            } else if parent
-                && link.silence < Silence::Noticed
-                && link.backup_deadline(config).is_some_and(|at| at <= now)
-            {
+            } else if parent && link.silence < Silence::Noticed && link.backup_deadline().is_some_and(|at| at <= now) {
                 link.silence = Silence::Noticed;
                 findings.push(WatchEvent::Silent(*peer));
             }
-            if now >= link.next_ping(config, parent) {
+            if now >= link.next_ping(parent) {
                 link.pinged = Some(now);
                 link.unanswered_since.get_or_insert(now);
                 self.nonce = self.nonce.wrapping_add(1);
                 // Reuse the nonce of a pending ping, so that its late response still gives a valid round-trip time.
-                if link.pending_ping.is_none_or(|(_, sent)| now.saturating_duration_since(sent) > config.lost) {
+                if link.pending_ping.is_none_or(|(_, sent)| now.saturating_duration_since(sent) > LINK_LOST_AFTER) {
                     link.pending_ping = Some((self.nonce, now));
                 }
                 findings.push(WatchEvent::Ping(*peer, link.pending_ping.map_or(self.nonce, |(nonce, _)| nonce)));
@@ -463,8 +424,7 @@ impl Links {
     /// Recomputes the time of the next [`Links::watch`]. Call it after changes.
     pub(crate) fn schedule(&mut self) {
         if std::mem::take(&mut self.must_reschedule) {
-            let deadlines =
-                self.links.iter().map(|(peer, link)| link.deadline(&self.config, self.parents.contains(peer)));
+            let deadlines = self.links.iter().map(|(peer, link)| link.deadline(self.parents.contains(peer)));
             self.next = deadlines.min();
         }
     }
@@ -512,7 +472,7 @@ mod tests {
 
     /// A link to a parent whose first ping was answered.
     fn linked(now: Instant) -> Links {
-        let mut links = Links::new(LinkConfig::default());
+        let mut links = Links::default();
         links.up(now, PARENT, true);
         links.set_parents(now, BTreeSet::from([PARENT]));
         assert!(matches!(links.watch(now)[..], [WatchEvent::Ping(..)]));

@@ -436,7 +436,7 @@ fn a_bootstrap_node_is_not_visited_by_those_that_it_feeds() {
 
 #[test]
 fn no_supplementary_links_when_they_are_switched_off() {
-    let mut world = World::new(6, |config| config.connector.max_links = 0);
+    let mut world = World::new(6, |config| config.max_links = 0);
     world.run(Duration::from_secs(30));
     for index in 1..6 {
         assert_eq!(world.mesh(index).links().len(), 1, "the bootstrap node only");

@@ -19,9 +19,9 @@ fn flow(now: Instant, parent: &mut Track, feed: &mut Feed, child: &mut Track, pu
 
 #[test]
 fn a_reliable_track_outlasts_a_freeze_that_breaks_the_links() {
-    let (start, links) = (Instant::now(), crate::mesh::LinkConfig::default());
+    let start = Instant::now();
     // The silence until a ping, its timeout, and as much again to wake up and connect.
-    let away = 2 * (links.ping + links.lost);
+    let away = 2 * (crate::mesh::PING_AFTER + crate::mesh::LINK_LOST_AFTER);
     for (mode, is_whole) in [(Mode::Reliable, true), (Mode::Live, false)] {
         let mut origin = Track::new_origin(TrackConfig::default(), mode);
         for number in 0..1_000 {

@@ -209,7 +209,7 @@ impl Core {
 
     /// The possible causes of the node's isolation. `None` if it has a link, or is configured to keep none.
     fn solitude(&self, is_excused: bool) -> Option<Isolation> {
-        if !self.links.is_empty() || self.mesh.config().connector.max_links == 0 {
+        if !self.links.is_empty() || self.mesh.config().max_links == 0 {
             return None;
         }
         let others = self.mesh.table().iter_live().filter(|row| row.peer != self.mesh.me());
