@@ -60,7 +60,7 @@ mod rules;
 mod slots;
 mod source;
 
-pub use config::Config;
+pub use config::{CONNECT_TIMEOUT, Config, JOIN_TIMEOUT, REFUSAL_EXCLUSION, REPAIR_SLOTS};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
 pub use io::{Context, Input, Links, Output};
 pub use load::{ChildLimit, LIGHT_BYTES_PER_S, Load, SHARE, SHARE_ALONE, SHARE_OF_TWO};

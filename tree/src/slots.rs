@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::config::REPAIR_SLOTS;
 use banyan_gossip::PeerId;
 
 /// The slots that all trees of a node share. Each fed peer takes one slot, whatever its number of tracks: many small tracks
@@ -41,10 +42,10 @@ impl SlotPool {
         self.capacity.saturating_sub(self.used())
     }
 
-    /// Slots that a normal join may take: the last `repair_slots` are kept for repairs.
+    /// Slots that a normal join may take: the last [`REPAIR_SLOTS`] are kept for repairs.
     #[must_use]
-    pub fn free_for_joins(&self, repair_slots: u16) -> u16 {
-        self.free().saturating_sub(self.effective_repair_slots(repair_slots))
+    pub fn free_for_joins(&self) -> u16 {
+        self.free().saturating_sub(REPAIR_SLOTS.min(self.capacity / 4))
     }
 
     /// Whether `peer` holds a slot and is not being shed. Another track for such a peer needs no further slot.
@@ -57,11 +58,6 @@ impl SlotPool {
     /// two rounds. The second round lets each tree shed the peers that other trees shed in the first.
     pub const fn set_capacity(&mut self, capacity: u16) {
         self.capacity = capacity;
-    }
-
-    /// The number of slots kept for repairs: `repair_slots`, but at most a quarter of the capacity.
-    fn effective_repair_slots(&self, repair_slots: u16) -> u16 {
-        repair_slots.min(self.capacity / 4)
     }
 
     /// Whether `peer` holds a slot, or could get one.
@@ -156,11 +152,11 @@ mod tests {
 
     #[test]
     fn repair_slots_are_at_most_a_quarter() {
-        assert_eq!(SlotPool::new(0).free_for_joins(2), 0);
-        assert_eq!(SlotPool::new(3).free_for_joins(2), 3);
-        assert_eq!(SlotPool::new(4).free_for_joins(2), 3);
-        assert_eq!(SlotPool::new(8).free_for_joins(2), 6);
-        assert_eq!(SlotPool::new(32).free_for_joins(2), 30);
+        assert_eq!(SlotPool::new(0).free_for_joins(), 0);
+        assert_eq!(SlotPool::new(3).free_for_joins(), 3);
+        assert_eq!(SlotPool::new(4).free_for_joins(), 3);
+        assert_eq!(SlotPool::new(8).free_for_joins(), 6);
+        assert_eq!(SlotPool::new(32).free_for_joins(), 30);
     }
 
     #[test]

@@ -13,7 +13,11 @@ use banyan_gossip::{
     table::{PeerTable, Publication, Status},
 };
 
-use crate::{Config, Links, Source, message::PATH_MAX};
+use crate::{
+    Config, Links, Source,
+    config::{FREE_SLOTS_COUNTED_MAX, REPAIR_SLOTS},
+    message::PATH_MAX,
+};
 
 /// Factor on a candidate's weight for each level of depth.
 const LEVEL_FACTOR: f64 = 0.25;
@@ -259,7 +263,7 @@ fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
     // If an origin has not measured its uplink, it may only have reached its child limit.
     // A member counts as full even without a measurement, since tracks published at full speed yield none.
     let Some(entry) = row.tracks.get(query.track) else { return false };
-    row.free > query.config.repair_slots && entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member)
+    row.free > REPAIR_SLOTS && entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member)
 }
 
 /// The peers that feed this node on other tracks and could feed it on this one. The table's index omits such a peer if
@@ -298,7 +302,7 @@ fn consider(query: &Query<'_>, row: &Row, draw: &mut Draw) -> Option<(Chain, f64
 pub(crate) fn weight(query: &Query<'_>, row: &Row) -> Option<f64> {
     let entry = row.tracks.get(query.track)?;
     let feeds = query.links.feeders().contains(&row.peer);
-    let free = match entry.free.min(row.believed_free()).min(query.config.capacity_ceiling) {
+    let free = match entry.free.min(row.believed_free()).min(FREE_SLOTS_COUNTED_MAX) {
         0 if feeds => 1.0,
         // The peer's remaining slots are reserved for repairs.
         0 => LEVEL_FACTOR,

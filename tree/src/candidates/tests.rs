@@ -340,6 +340,6 @@ fn a_repair_asks_relays_with_a_full_uplink_only_if_nobody_has_room() {
     mesh.member(200, 2, 100, 1);
     assert_eq!(drawn(&mesh), [peer(200)]);
     // The last slots of a node are those that it keeps for repairs.
-    mesh.add(201, mesh.config.repair_slots, mesh.entry(1, Some(1), 0));
+    mesh.add(201, REPAIR_SLOTS, mesh.entry(1, Some(1), 0));
     assert!(drawn(&mesh).contains(&peer(201)));
 }

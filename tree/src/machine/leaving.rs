@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::{Part, Tree};
-use crate::{Context, DetachReason};
+use crate::{Context, DetachReason, config::LEAVE_TIMEOUT};
 
 impl Tree {
     /// Sends the children to other parents, then leaves. An origin leaves at once, since there is no other parent.
@@ -11,7 +11,7 @@ impl Tree {
         if self.leaving.is_some() {
             return;
         }
-        let until = now + self.config.leave_patience;
+        let until = now + LEAVE_TIMEOUT;
         self.leaving = Some(until);
         self.cancel_search(cx);
         self.end_reservations(cx, DetachReason::Leaving);

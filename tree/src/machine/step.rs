@@ -10,7 +10,9 @@ use super::{
     upstream::search::{Goal, Opening, Phase},
 };
 use crate::{
-    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason, source::OriginAge,
+    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
+    config::{OPEN_TIMEOUT, ORIGIN_TIMEOUT, SCAN_INTERVAL},
+    source::OriginAge,
 };
 
 impl Tree {
@@ -131,7 +133,7 @@ impl Tree {
         }
         // The origin's age comes from the parent's pulses, so it has no deadline without a parent.
         let stale_at = match self.age {
-            Some(age) if self.state == State::Attached && !self.vouched => Some(age.reaches(self.config.origin_fresh)),
+            Some(age) if self.state == State::Attached && !self.vouched => Some(age.reaches(ORIGIN_TIMEOUT)),
             _ => None,
         };
         let own = [
@@ -161,7 +163,7 @@ impl Tree {
             }
             Message::Accept { request, ticket, path, source, origin_age_ms, backups } => {
                 let age = OriginAge::from_ms(now, origin_age_ms);
-                let deadline = now + self.config.open_timeout;
+                let deadline = now + OPEN_TIMEOUT;
                 let opening = Opening {
                     peer: from,
                     ticket,
@@ -217,7 +219,7 @@ impl Tree {
         }
         self.wake_upkeep(now);
         let seeking = self.upstream.is_searching();
-        let pause = if seeking { self.config.look_pause } else { 4 * self.config.look_pause };
+        let pause = if seeking { SCAN_INTERVAL } else { 4 * SCAN_INTERVAL };
         let due = self.last_scan.map_or(now, |last| last + pause);
         if due <= now {
             self.scan_table(now, cx);

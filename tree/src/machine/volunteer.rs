@@ -6,7 +6,7 @@
 //! a few volunteers.
 //!
 //! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
-//! unused for [`Config::volunteer_patience`](crate::Config), and sooner once the publication has ended.
+//! unused for [`VOLUNTEER_IDLE_TIMEOUT`], and sooner once the publication has ended.
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use super::{Part, Tree};
 use crate::{
     Context, Message, NotAsked, Output, StuckReason, Unwilling,
     candidates::{Eligibility, SAMPLES},
+    config::{REFUSAL_EXCLUSION, SUMMON_BACKOFF, VOLUNTEER_IDLE_TIMEOUT},
 };
 
 /// Free slots that a volunteer must have. It needs more than one, because it takes up a slot at its own parent.
@@ -51,7 +52,7 @@ impl Tree {
 
     /// The backoff with jitter, so that seekers do not summon together.
     fn summon_wait(&mut self, count: u32) -> Duration {
-        let full = backoff(self.config.summon_backoff, count);
+        let full = backoff(SUMMON_BACKOFF, count);
         full / 4 + full.mul_f64(self.rng.f64()) * 3 / 4
     }
 
@@ -124,7 +125,7 @@ impl Tree {
         if self.summons.asked == Some(peer) {
             self.summons.asked = None;
             self.summons.connecting = false;
-            self.upstream.exclusions.exclude(now, peer, self.config.refused_for, NotAsked::Unwilling);
+            self.upstream.exclusions.exclude(now, peer, REFUSAL_EXCLUSION, NotAsked::Unwilling);
             let soon = now + self.summon_wait(0);
             self.summons.at = self.summons.at.map(|at| at.min(soon));
         }
@@ -147,7 +148,7 @@ impl Tree {
             self.idle_until = None;
             return;
         }
-        let patience = if self.has_origin_ended(cx) { ENDED_PATIENCE } else { self.config.volunteer_patience };
+        let patience = if self.has_origin_ended(cx) { ENDED_PATIENCE } else { VOLUNTEER_IDLE_TIMEOUT };
         let until = self.idle_until.get_or_insert(now + patience);
         *until = (*until).min(now + patience);
     }

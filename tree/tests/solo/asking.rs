@@ -143,7 +143,7 @@ fn a_link_that_comes_up_after_its_timeout_is_used() {
         solo.unlink(candidate);
     }
     solo.input(Input::Subscribe);
-    solo.pass(Config::default().connect_timeout + ms(100));
+    solo.pass(banyan_tree::CONNECT_TIMEOUT + ms(100));
     let is_dialled = |peer: &PeerId| solo.outputs.contains(&Output::Connect { peer: *peer });
     let stranger = (10..20).map(peer).find(|peer| !is_dialled(peer)).expect("not all are dialled");
     let dial = |output: &Output| if let Output::Connect { peer } = output { Some(*peer) } else { None };
@@ -277,7 +277,7 @@ fn a_gap_waits_for_the_overdue_answer_of_a_linked_peer_but_not_for_ever() {
                 continue;
             }
             Some(Err(reason)) => solo.refused_by(busy, reason, &[]),
-            None => solo.pass(Config::default().join_timeout),
+            None => solo.pass(banyan_tree::JOIN_TIMEOUT),
         }
         assert_eq!(solo.asked(solo.all_asked()[2]).expect("asked").2, None, "{answer:?}");
     }
@@ -581,6 +581,6 @@ fn a_candidate_that_loses_its_parent_while_the_stream_opens_is_soon_asked_again(
     solo.message(peer(10), accept(request, &[SOURCE.origin, peer(10)], 9));
     solo.message(peer(10), path_message(&[peer(10)]));
     solo.outputs.clear();
-    solo.pass(Config::default().refused_for / 2);
+    solo.pass(banyan_tree::REFUSAL_EXCLUSION / 2);
     assert!(solo.asked(peer(10)).is_some());
 }

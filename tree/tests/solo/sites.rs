@@ -183,7 +183,7 @@ fn a_child_that_is_redirected_again_and_again_gives_up_its_backlog_only_on_a_liv
         let needs = [(); 3].map(|()| {
             let (_, _, need, _) = solo.asked(peer(20)).expect("each redirect is tried");
             solo.refused_by(peer(20), RefuseReason::Behind, &[]);
-            solo.pass_attached(Config::default().refused_for);
+            solo.pass_attached(banyan_tree::REFUSAL_EXCLUSION);
             solo.outputs.clear();
             solo.message(SOURCE.origin, Message::Redirect { to: peer(20) });
             need

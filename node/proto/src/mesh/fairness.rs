@@ -68,7 +68,7 @@ impl Mesh {
 
     /// Handles a slot request from `from`: if this node is full, asks a random child to vacate its slot.
     pub(super) fn on_starving(&mut self, now: Instant, from: PeerId, track: &TrackName) {
-        let is_full = self.slots.free_for_joins(self.config.tree.repair_slots) == 0 && !self.slots.is_held_by(&from);
+        let is_full = self.slots.free_for_joins() == 0 && !self.slots.is_held_by(&from);
         let may_follow = self.trees.contains_key(track) && self.allows(banyan_tree::Right::Subscribe, track, &from);
         if is_full && may_follow && pass_rate_limit(&mut self.fairness.vacate_sent_at, now) {
             let holders = self.links.iter().map(|(peer, _)| *peer).filter(|peer| self.slots.is_held_by(peer));

@@ -10,7 +10,7 @@ use banyan_gossip::{
     LibraryDigest, PeerId, Role, Row, TrackEntry, TrackName,
     op::{UserEvent, UserEventError},
 };
-use banyan_tree::{Right, Rules, Tree};
+use banyan_tree::{REPAIR_SLOTS, Right, Rules, Tree};
 
 use super::{CAPACITY_CEILING, Control, Mesh, RequestError, TRACKS_MAX};
 use crate::relay::{Mode, Terms};
@@ -209,7 +209,7 @@ impl Mesh {
     fn is_full_with_free_slots(&self, row: &Row, track: &TrackName) -> bool {
         let Some(entry) = row.tracks.get(track) else { return false };
         let is_full = entry.role == Role::Member && entry.children > 0 && entry.free == 0;
-        is_full && row.free > self.config.tree.repair_slots
+        is_full && row.free > REPAIR_SLOTS
     }
 
     /// Marks this node's publication of `track` as ended. Its objects are still served.

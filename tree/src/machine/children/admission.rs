@@ -7,6 +7,7 @@ use banyan_gossip::PeerId;
 use super::{Child, Join, Shed, Stage};
 use crate::{
     Context, DetachReason, Message, RefuseReason, Right, ShedFor,
+    config::{RESERVATION_TIMEOUT, SHED_TIMEOUT},
     machine::{Part, Tree},
 };
 
@@ -134,7 +135,7 @@ impl Tree {
 
     /// Slots of this track that a new child could take now, unless it repairs.
     pub(crate) fn free_slots(&self, cx: &Context<'_>) -> u16 {
-        self.cap_free_slots(cx.slots.free_for_joins(self.config.repair_slots))
+        self.cap_free_slots(cx.slots.free_for_joins())
     }
 
     /// Whether a slot is free for another child, whatever the uplink carries.
@@ -149,7 +150,7 @@ impl Tree {
         } else if join.repair {
             cx.slots.free()
         } else {
-            cx.slots.free_for_joins(self.config.repair_slots)
+            cx.slots.free_for_joins()
         }
     }
 
@@ -185,7 +186,7 @@ impl Tree {
             ticket,
             height: join.height,
             tail: None,
-            stage: Stage::Reserved { until: now + self.config.reserve },
+            stage: Stage::Reserved { until: now + RESERVATION_TIMEOUT },
             shed: None,
             deferred: false,
             instead_of: None,
@@ -217,7 +218,7 @@ impl Tree {
             self.send_shed(outranked, vec![join.peer], ShedFor::Newcomer);
             self.end_child(cx, outranked, DetachReason::Shed, true);
         } else if let Some(child) = self.children.all.get_mut(&outranked) {
-            let until = now + self.config.reserve + self.config.shed_patience;
+            let until = now + RESERVATION_TIMEOUT + SHED_TIMEOUT;
             child.shed = Some(Shed { until, why: ShedFor::Newcomer });
         }
         // A peer that another track sheds for lack of capacity gets no slot, not even a freed one.

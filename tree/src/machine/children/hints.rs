@@ -5,7 +5,7 @@ use std::time::Instant;
 use banyan_gossip::{PeerId, sort};
 
 use super::Child;
-use crate::{Context, machine::Tree, message::TRY_INSTEAD_MAX};
+use crate::{Context, config::BACKUPS_WANTED, machine::Tree, message::TRY_INSTEAD_MAX};
 
 /// The sort key of a child as a suggestion. The least is named first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +96,7 @@ impl Tree {
         let mut others = self.children.select(Child::is_open);
         others.retain(|peer| *peer != child);
         self.rng.shuffle(&mut others);
-        others.truncate(usize::from(self.config.backups).min(TRY_INSTEAD_MAX));
+        others.truncate(BACKUPS_WANTED);
         others
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use banyan_gossip::{PeerId, sort};
 
 use super::{Child, Shed, Stage};
-use crate::{Context, DetachReason, Event, Message, Output, ShedFor, machine::Tree};
+use crate::{Context, DetachReason, Event, Message, Output, ShedFor, config::SHED_TIMEOUT, machine::Tree};
 
 impl Tree {
     // --- Opening and ending ------------------------------------------------------------------
@@ -114,7 +114,7 @@ impl Tree {
         try_instead: Vec<PeerId>,
         why: ShedFor,
     ) {
-        let shed = Shed { until: now + self.config.shed_patience, why };
+        let shed = Shed { until: now + SHED_TIMEOUT, why };
         let Some(child) = self.children.all.get_mut(&peer) else {
             return;
         };

@@ -4,7 +4,7 @@
 //! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
 //! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
 //! node takes a surplus child if that child is an orphan and asks a second time. The surplus is then shed as usual; a
-//! shed child is still fed while it searches, for up to [`Config::shed_patience`](crate::Config::shed_patience).
+//! shed child is still fed while it searches, for up to [`SHED_TIMEOUT`](crate::config::SHED_TIMEOUT).
 
 use std::time::{Duration, Instant};
 

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     Context, DetachReason, Event, MoveReason, Output, RefuseReason, Right, Source, StuckReason,
+    config::{OPEN_TIMEOUT, REFUSAL_EXCLUSION},
     machine::{Tree, sites, volunteer::Summons},
 };
 
@@ -92,7 +93,7 @@ impl Tree {
             RefuseReason::Crossing | RefuseReason::Forbidden | RefuseReason::Detached => SHORT_EXCLUSION,
             // The origin may soon have a leaf as a child, and this node could then take the leaf's slot.
             RefuseReason::Full if is_origin && !self.children.is_empty() => SHORT_EXCLUSION,
-            _ => self.cap_if_urgent(self.config.refused_for),
+            _ => self.cap_if_urgent(REFUSAL_EXCLUSION),
         }
     }
 
@@ -105,13 +106,7 @@ impl Tree {
         if let Err(reason) = self.check_place(cx, &opening) {
             self.decline(cx, &opening, reason);
             let why = NotAsked::Unusable(reason);
-            self.upstream.exclusions.exclude_until_row_changes(
-                now,
-                cx.peers,
-                opening.peer,
-                self.config.refused_for,
-                why,
-            );
+            self.upstream.exclusions.exclude_until_row_changes(now, cx.peers, opening.peer, REFUSAL_EXCLUSION, why);
             if expected == Expected::Now {
                 self.resume_search(now, cx);
             }
@@ -171,7 +166,7 @@ impl Tree {
             // The old parent may only be busy. Within moments it either responds again or counts as lost.
             if let Some(opening) = self.upstream.opening_mut() {
                 opening.trial = Some(now);
-                opening.deadline = now + self.config.open_timeout;
+                opening.deadline = now + OPEN_TIMEOUT;
             }
         } else {
             self.adopt_parent(now, cx);

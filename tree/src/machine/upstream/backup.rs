@@ -7,8 +7,8 @@ use banyan_gossip::{PeerId, sort};
 use crate::{
     Context, Output, Source,
     candidates::{self, Chain, Constraints},
+    config::{BACKUPS_WANTED, REFUSAL_EXCLUSION},
     machine::Tree,
-    message::BACKUPS_MAX,
 };
 
 /// Parents chosen in advance.
@@ -74,7 +74,7 @@ impl Tree {
     pub(crate) fn on_backup_lost(&mut self, now: Instant, peer: PeerId) {
         if let Some(index) = self.backups.list.iter().position(|backup| *backup == peer) {
             self.backups.list.remove(index);
-            self.backups.redial_at.insert(peer, now + self.config.refused_for);
+            self.backups.redial_at.insert(peer, now + REFUSAL_EXCLUSION);
             self.wake_upkeep(now);
         }
     }
@@ -137,7 +137,7 @@ impl Tree {
     /// An empty choice of backups for the present parent.
     fn begin_choice<'a>(&self, cx: &Context<'a>) -> Option<Choice<'a>> {
         let parent = self.upstream.parent()?;
-        let mut wanted = usize::from(self.config.backups).min(BACKUPS_MAX);
+        let mut wanted = BACKUPS_WANTED;
         let mut constraints = Constraints {
             deepest: self.upstream.last_depth.unwrap_or(u8::MAX),
             avoid: Some(parent.peer),
@@ -223,7 +223,7 @@ impl Tree {
         for peer in self.backups.list.clone().into_iter().chain(others) {
             let asked = self.backups.redial_at.contains_key(&peer);
             if !cx.links.linked(&peer) && !asked && self.backups.redial_at.len() < REDIALS_MAX {
-                self.backups.redial_at.insert(peer, now + self.config.refused_for);
+                self.backups.redial_at.insert(peer, now + REFUSAL_EXCLUSION);
                 self.push(Output::Connect { peer });
             }
         }

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     Context, Event, StuckReason,
     candidates::{self, Constraints, Draw, Eligibility},
+    config::{JOIN_TIMEOUT, SEARCH_BACKOFF, TRIES_BEFORE_BACKOFF},
     machine::Tree,
 };
 
@@ -58,7 +59,7 @@ impl Tree {
         let search = self.upstream.search()?;
         let goal = &search.goal;
         // A redirect names only a site's entry, and the free place may be far below that node.
-        let tries_max = if goal.must_move || goal.is_redirect() { self.config.burst } else { MOVE_TRIES };
+        let tries_max = if goal.must_move || goal.is_redirect() { TRIES_BEFORE_BACKOFF } else { MOVE_TRIES };
         if search.burst >= tries_max {
             return Some(Next::BackOff(search.last_failure.unwrap_or(StuckReason::Unreachable)));
         }
@@ -78,7 +79,7 @@ impl Tree {
     /// objects are given up, that peer gets as much time as for an ordinary join.
     fn wait_or_accept_gap(&mut self, now: Instant, cx: &Context<'_>) -> Option<Next> {
         let is_answer_due = self.upstream.timed_out.iter().any(|(peer, _)| cx.links.linked(peer));
-        let gap_at = *self.upstream.search.as_mut()?.gap_at.get_or_insert(now + self.config.join_timeout);
+        let gap_at = *self.upstream.search.as_mut()?.gap_at.get_or_insert(now + JOIN_TIMEOUT);
         Some(if is_answer_due && now < gap_at { Next::Wait(gap_at) } else { Next::AcceptGap })
     }
 
@@ -249,8 +250,8 @@ impl Tree {
 
     /// Backs off, or ends an optional search.
     fn back_off(&mut self, now: Instant, cx: &mut Context<'_>, reason: StuckReason) {
-        let first = self.config.backoff.0;
-        let longest = self.cap_if_urgent(self.config.backoff.1);
+        let first = SEARCH_BACKOFF.0;
+        let longest = self.cap_if_urgent(SEARCH_BACKOFF.1);
         let Some(search) = self.upstream.search.as_mut() else { return };
         if search.goal.is_trial() {
             return self.abandon_trial(now, cx);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, Load, machine::Tree, source::OriginAge};
+use crate::{Context, Load, config::ORIGIN_TIMEOUT, machine::Tree, source::OriginAge};
 
 impl Tree {
     pub(crate) fn origin_age_ms(&self, now: Instant) -> u64 {
@@ -36,7 +36,7 @@ impl Tree {
     }
 
     fn note_origin_age(&mut self, now: Instant, from: PeerId, age: OriginAge) {
-        let fresh = age.at(now) < self.config.origin_fresh;
+        let fresh = age.at(now) < ORIGIN_TIMEOUT;
         if let Some(parent) = self.upstream.parent_mut(from) {
             parent.fresh = fresh;
             if self.vouched && !fresh {
@@ -62,6 +62,6 @@ impl Tree {
 
     /// Whether the origin counts as alive: it was heard of recently, or the parent's still valid pulse says that it is.
     pub(crate) fn is_fresh(&self, now: Instant) -> bool {
-        self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
+        self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < ORIGIN_TIMEOUT)
     }
 }

@@ -12,6 +12,7 @@ use super::search::Goal;
 use crate::{
     Context, MoveReason, Source, State,
     candidates::{self, Constraints},
+    config::{MOVE_GAIN, MOVE_INTERVAL, ONE_LEVEL_DELAY, STALLED_TIMEOUT, UPKEEP_INTERVAL},
     machine::{Part, Tree},
 };
 
@@ -61,7 +62,7 @@ impl Moves {
 impl Tree {
     /// Schedules the periodic checks (backups, better places) to run soon.
     pub(crate) fn wake_upkeep(&mut self, now: Instant) {
-        let pause = self.config.upkeep_pause;
+        let pause = UPKEEP_INTERVAL;
         let earliest = self.moves.last_upkeep.map_or(now, |last| last + pause).max(now);
         if self.moves.upkeep_at.is_none_or(|at| at > earliest + pause) {
             // Jitter, so that nodes which saw the same change do not act together.
@@ -72,7 +73,7 @@ impl Tree {
     /// Called when this node has a new parent.
     pub(super) fn on_moved(&mut self, now: Instant, reason: MoveReason) {
         if reason == MoveReason::MovedUp {
-            self.moves.not_before = now + self.config.move_pause;
+            self.moves.not_before = now + MOVE_INTERVAL;
         }
         self.postpone_moves(now);
         self.moves.one_level = None;
@@ -102,7 +103,7 @@ impl Tree {
             self.upkeep(now, cx);
         }
         if self.moves.stalled.is_some_and(|at| at <= now) {
-            self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
+            self.moves.stalled = Some(now + self.jittered(STALLED_TIMEOUT));
             if !self.upstream.is_searching() && self.upstream.parent.is_some() {
                 self.seek(now, cx, Goal::needed(MoveReason::Stalled));
             }
@@ -162,7 +163,7 @@ impl Tree {
         }
         // In a large mesh, a low-rate track does not justify a new connection at once.
         let linked_only = self.is_in_crowd(cx) && !self.is_fast();
-        if let Some(deepest) = parent_depth_to_gain(depth, self.config.move_gain, parent_max)
+        if let Some(deepest) = parent_depth_to_gain(depth, MOVE_GAIN, parent_max)
             && self.has_place(now, cx, source, deepest, linked_only)
         {
             self.moves.one_level = None;
@@ -175,7 +176,7 @@ impl Tree {
         };
         let at = match self.moves.one_level {
             Some(at) => at,
-            None => now + self.jittered(self.config.one_level_patience),
+            None => now + self.jittered(ONE_LEVEL_DELAY),
         };
         self.moves.one_level = Some(at);
         if at <= now {
@@ -230,7 +231,7 @@ impl Tree {
                 self.cancel_search(cx);
             }
         } else if self.moves.stalled.is_none() {
-            self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
+            self.moves.stalled = Some(now + self.jittered(STALLED_TIMEOUT));
         }
     }
 

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     Context, DetachReason, Message, Output, StuckReason,
+    config::{CONNECT_TIMEOUT, JOIN_TIMEOUT, REFUSAL_EXCLUSION, REPAIR_JOIN_TIMEOUT},
     machine::{Part, Tree},
 };
 
@@ -49,7 +50,7 @@ impl Tree {
         search.change_goal(now, goal);
         match &mut search.phase {
             Phase::Waiting { .. } => self.try_next_candidate(now, cx),
-            Phase::Asked { until, .. } => *until = (*until).min(now + self.config.repair_timeout + RTT_ASSUMED),
+            Phase::Asked { until, .. } => *until = (*until).min(now + REPAIR_JOIN_TIMEOUT + RTT_ASSUMED),
             Phase::Opening(opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
             Phase::Connecting { .. } | Phase::Opening(_) => {}
         }
@@ -96,7 +97,7 @@ impl Tree {
 
     pub(super) fn connect_or_ask(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(goal) = self.upstream.goal() else { return };
-        let mut timeout = self.config.connect_timeout;
+        let mut timeout = CONNECT_TIMEOUT;
         if (self.upstream.is_repair(goal) || self.is_in_crowd(cx)) && !self.has_one_place(goal) {
             timeout = timeout.min(REPAIR_CONNECT_TIMEOUT);
         }
@@ -136,13 +137,13 @@ impl Tree {
     fn answer_timeout(&self, cx: &Context<'_>, goal: &Goal, peer: &PeerId) -> Duration {
         let rtt = cx.links.rtt(peer).unwrap_or(RTT_ASSUMED);
         if self.has_one_place(goal) {
-            self.config.join_timeout
+            JOIN_TIMEOUT
         } else if goal.is_sent_away() && !self.shape.is_light() {
             SHED_ANSWER_TIMEOUT + rtt
         } else if self.upstream.is_repair(goal) {
-            self.config.repair_timeout + rtt
+            REPAIR_JOIN_TIMEOUT + rtt
         } else {
-            self.config.join_timeout
+            JOIN_TIMEOUT
         }
     }
 
@@ -165,7 +166,7 @@ impl Tree {
 
     /// Gives up the current candidate, and tries the next.
     pub(super) fn fail_candidate(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let period = self.cap_if_urgent(self.config.refused_for);
+        let period = self.cap_if_urgent(REFUSAL_EXCLUSION);
         let Some(search) = self.upstream.search.as_mut() else { return };
         let phase = std::mem::replace(&mut search.phase, Phase::Waiting { until: now });
         if let Some(peer) = phase.peer() {
