@@ -144,7 +144,7 @@ impl Node {
             Output::Serve { child, ticket } => (child, Input::ParentOpened { peer, ticket }),
             Output::Close { parent, ticket, .. } => (parent, Input::ChildClosed { peer, ticket }),
             Output::Reject { child, ticket } | Output::Drop { child, ticket } => {
-                (child, Input::ParentClosed { peer, ticket, reason: "closed".to_owned() })
+                (child, Input::ParentClosed { peer, ticket })
             }
             // All living nodes are linked already.
             Output::Connect { peer: dead } => (peer, Input::ConnectFailed { peer: dead }),

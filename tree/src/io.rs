@@ -146,8 +146,6 @@ pub enum Input {
         peer: PeerId,
         /// The ticket that the parent issued for this stream.
         ticket: u64,
-        /// The reason, in human-readable form.
-        reason: String,
     },
     /// A peer has forged data of the track. It is dropped as a parent, and excluded for a long time.
     Lied {

@@ -55,7 +55,7 @@ impl World {
         };
         local.waiting.insert(key, (conn, opening));
         let peer = self.peer(other);
-        self.input(host, Input::ChildOpened { track, peer, ticket });
+        self.input(host, Input::Tree(track, banyan_tree::Input::ChildOpened { peer, ticket }));
     }
 
     pub(crate) fn serve(&mut self, host: u32, track: &TrackName, child: &PeerId, ticket: u64) {
@@ -84,7 +84,7 @@ impl World {
         if let Some((conn, _)) = waiting {
             self.close_end(conn, host);
         }
-        self.input(host, Input::ChildClosed { track: track.clone(), peer: *child, ticket });
+        self.input(host, Input::Tree(track.clone(), banyan_tree::Input::ChildClosed { peer: *child, ticket }));
     }
 
     pub(crate) fn defer_child(&mut self, host: u32, track: &TrackName, child: &PeerId, ticket: u64, deferred: bool) {
@@ -144,7 +144,7 @@ impl World {
         self.input(host, Input::Heard { peer, at, times: 1 });
         if matches!(frame, Frame::Leave) {
             self.end_feed(host, &track, key, false);
-            return self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
+            return self.input(host, Input::Tree(track, banyan_tree::Input::ChildClosed { peer, ticket: key.1 }));
         }
         let Some(local) = self.track(host, &track) else {
             return;
@@ -205,7 +205,10 @@ impl World {
             if frames.is_empty() {
                 if filled.cut_off && self.end_feed(host, &track, key, true) {
                     let peer = self.peer(key.0);
-                    self.input(host, Input::ChildClosed { track: track.clone(), peer, ticket: key.1 });
+                    self.input(
+                        host,
+                        Input::Tree(track.clone(), banyan_tree::Input::ChildClosed { peer, ticket: key.1 }),
+                    );
                 }
                 return;
             }

@@ -129,7 +129,7 @@ impl World {
         } else if let Some((track, key)) = self.feed_of(host, conn) {
             self.end_feed(host, &track, key, true);
             let peer = self.peer(key.0);
-            self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
+            self.input(host, Input::Tree(track, banyan_tree::Input::ChildClosed { peer, ticket: key.1 }));
         } else {
             self.on_kept_stream_closed(host, conn);
         }
@@ -186,13 +186,13 @@ impl World {
             let bounds = (epoch, oldest, next, is_partial);
             // The ring of the epoch before says nothing about the one that the tree looks for now.
             if followed == Some(epoch) && std::mem::replace(&mut local.told, bounds) != bounds {
-                self.input(host, Input::Ring { track: track.clone(), oldest, next });
+                self.input(host, Input::Tree(track.clone(), banyan_tree::Input::Ring { oldest, next }));
                 if is_partial && let Some(process) = self.process(host) {
-                    process.mesh.handle_partial_object(now, track);
+                    process.mesh.handle_input(now, Input::Tree(track.clone(), banyan_tree::Input::NewestIsPartial));
                 }
             }
             for (ticket, next) in brought {
-                self.input(host, Input::Brought { track: track.clone(), ticket, next });
+                self.input(host, Input::Tree(track.clone(), banyan_tree::Input::Brought { ticket, next }));
             }
             if news {
                 self.stir(host, track);

@@ -169,7 +169,10 @@ impl World {
         };
         pulling.newest = Some(begin.newest);
         pulling.pull = Some((Pull::new(key.1), line.clone()));
-        self.input(host, Input::ParentOpened { track: track.clone(), peer: self.peer(key.0), ticket: key.1 });
+        self.input(
+            host,
+            Input::Tree(track.clone(), banyan_tree::Input::ParentOpened { peer: self.peer(key.0), ticket: key.1 }),
+        );
         if self.costs {
             // The next tick may be far, and others may ask for a place at once.
             self.tend(host, track);
@@ -233,5 +236,5 @@ impl World {
 }
 
 fn parent_closed(track: TrackName, peer: PeerId, ticket: u64) -> Input {
-    Input::ParentClosed { track, peer, ticket, reason: "closed".to_owned() }
+    Input::Tree(track, banyan_tree::Input::ParentClosed { peer, ticket })
 }

@@ -229,7 +229,7 @@ fn stream_that_is_refused_gives_the_slot_back_and_the_next_one_is_asked() {
     let first = solo.all_asked()[0];
     let request = solo.asked(first).expect("asked").0;
     solo.message(first, accept(request, &[ORIGIN, first], 5));
-    solo.input(Input::ParentClosed { peer: first, ticket: 5, reason: "refused".to_owned() });
+    solo.input(Input::ParentClosed { peer: first, ticket: 5 });
     assert!(solo.sent(first, Message::Detach { ticket: 5, reason: DetachReason::Cancelled }));
     assert_eq!(solo.all_asked().len(), 2);
 }

@@ -152,7 +152,7 @@ fn an_orphan_follows_advice_to_its_lost_parent_once_nobody_else_has_a_place() {
     let (mut solo, lost) = (in_chain(), peer(100));
     solo.row(lost, Some(1), Some(SOURCE.origin), 0);
     solo.row(peer(20), Some(1), Some(SOURCE.origin), 1);
-    solo.input(Input::ParentClosed { peer: lost, ticket: 7, reason: "closed".to_owned() });
+    solo.input(Input::ParentClosed { peer: lost, ticket: 7 });
     let mut steps = 0;
     while solo.asked(lost).is_none() {
         assert!(steps < 1_000, "the lost parent is never asked");

@@ -92,7 +92,7 @@ fn act() -> impl Strategy<Value = Act> {
         1 => (any_peer(), ticket()).prop_map(|(peer, ticket)| Input::ParentOpened { peer, ticket }),
         1 => (any_peer(), ticket()).prop_map(|(peer, ticket)| Input::ChildOpened { peer, ticket }),
         1 => (any_peer(), ticket())
-            .prop_map(|(peer, ticket)| Input::ParentClosed { peer, ticket, reason: String::new() }),
+            .prop_map(|(peer, ticket)| Input::ParentClosed { peer, ticket }),
         1 => any_peer().prop_map(|peer| Input::LinkDown { peer }),
         1 => any_peer().prop_map(|peer| Input::LinkUp { peer }),
         1 => any_peer().prop_map(|peer| Input::Silent { peer }),

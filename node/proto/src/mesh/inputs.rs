@@ -36,39 +36,18 @@ impl Mesh {
                 self.row_changed |= self.addresses != addresses;
                 self.addresses = addresses;
             }
-            Input::Ring { track, oldest, next } => {
-                self.tree_input(now, &track, banyan_tree::Input::Ring { oldest, next });
+            Input::Tree(track, banyan_tree::Input::ChildOpened { peer, ticket })
+                if !self.trees.contains_key(&track) =>
+            {
+                self.outputs.push_back(Output::Drop { track, child: peer, ticket });
             }
-            Input::Brought { track, ticket, next } => {
-                self.tree_input(now, &track, banyan_tree::Input::Brought { ticket, next });
-            }
+            Input::Tree(track, input) => self.tree_input(now, &track, input),
             Input::Forwarded { track, total, children } => {
                 self.on_forwarded(track, Forwarded { life: self.life, total, children });
             }
             Input::Traffic(traffic) => self.on_traffic(now, &traffic),
-            Input::ChildOpened { track, peer, ticket } if self.trees.contains_key(&track) => {
-                self.tree_input(now, &track, banyan_tree::Input::ChildOpened { peer, ticket });
-            }
-            Input::ChildOpened { track, peer, ticket } => {
-                self.outputs.push_back(Output::Drop { track, child: peer, ticket });
-            }
-            Input::ChildClosed { track, peer, ticket } => {
-                self.tree_input(now, &track, banyan_tree::Input::ChildClosed { peer, ticket });
-            }
-            Input::ParentOpened { track, peer, ticket } => {
-                self.tree_input(now, &track, banyan_tree::Input::ParentOpened { peer, ticket });
-            }
             Input::ParentLied { track, peer } => self.on_forgery(now, &track, peer),
-            Input::ParentClosed { track, peer, ticket, reason } => {
-                self.tree_input(now, &track, banyan_tree::Input::ParentClosed { peer, ticket, reason });
-            }
         }
-        self.settle(now);
-    }
-
-    /// Follows an [`Input::Ring`] whose newest object has arrived only in part.
-    pub fn handle_partial_object(&mut self, now: Instant, track: &TrackName) {
-        self.tree_input(now, track, banyan_tree::Input::NewestIsPartial);
         self.settle(now);
     }
 

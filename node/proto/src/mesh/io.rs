@@ -125,24 +125,8 @@ pub enum Input {
     },
     /// The addresses at which others reach this node.
     Addresses(Vec<String>),
-    /// A track's ring (its buffer of recent objects) now holds the objects `oldest..next`.
-    Ring {
-        /// The track.
-        track: TrackName,
-        /// Oldest object held.
-        oldest: u64,
-        /// The id of the next object to arrive.
-        next: u64,
-    },
-    /// The data stream from a parent has delivered objects up to `next`. Used while a new parent is compared with the old one.
-    Brought {
-        /// The track.
-        track: TrackName,
-        /// The ticket of the stream.
-        ticket: u64,
-        /// One more than the id of the newest object received on the stream.
-        next: u64,
-    },
+    /// A report of the data plane to the tree of a track: the range of its buffer, or a data stream that has opened or closed.
+    Tree(TrackName, banyan_tree::Input),
     /// The data that this node has forwarded on a track since the node started. Reported at most once a second.
     Forwarded {
         /// The track.
@@ -154,50 +138,12 @@ pub enum Input {
     },
     /// The traffic to other machines since the previous sample. Reported every [`SAMPLE_EVERY`](super::uplink::SAMPLE_EVERY).
     Traffic(Traffic),
-    /// A child opened its data stream.
-    ChildOpened {
-        /// The track.
-        track: TrackName,
-        /// The child.
-        peer: PeerId,
-        /// The ticket that the child presents.
-        ticket: u64,
-    },
-    /// A child's data stream is gone.
-    ChildClosed {
-        /// The track.
-        track: TrackName,
-        /// The child.
-        peer: PeerId,
-        /// The ticket of the session.
-        ticket: u64,
-    },
-    /// The data stream from a parent works.
-    ParentOpened {
-        /// The track.
-        track: TrackName,
-        /// The parent.
-        peer: PeerId,
-        /// The ticket that the parent issued.
-        ticket: u64,
-    },
     /// A parent forwarded data that the track's origin has not published. The driver need not also report `ParentClosed`.
     ParentLied {
         /// The track.
         track: TrackName,
         /// The parent.
         peer: PeerId,
-    },
-    /// The data stream from a parent broke, or was refused.
-    ParentClosed {
-        /// The track.
-        track: TrackName,
-        /// The parent.
-        peer: PeerId,
-        /// The ticket that the parent issued.
-        ticket: u64,
-        /// A human-readable reason.
-        reason: String,
     },
 }
 

@@ -636,7 +636,10 @@ impl Core {
                     local.note_begin(peer, ticket, begin);
                 }
                 let now = Instant::now();
-                self.mesh.handle_input(now, mesh::Input::ParentOpened { track: track.clone(), peer, ticket });
+                self.mesh.handle_input(
+                    now,
+                    mesh::Input::Tree(track.clone(), banyan_tree::Input::ParentOpened { peer, ticket }),
+                );
                 // Peers may ask to become children at once, so the tree must know where the ring begins.
                 self.tend_track(now, &track);
             }

@@ -321,8 +321,7 @@ impl World {
                 self.step(child, Some(Input::ParentOpened { peer: parent, ticket }));
             }
             Happening::StreamEnds { child, parent, ticket, at_child: true } => {
-                let reason = "closed".to_owned();
-                self.step(child, Some(Input::ParentClosed { peer: parent, ticket, reason }));
+                self.step(child, Some(Input::ParentClosed { peer: parent, ticket }));
             }
             Happening::StreamEnds { child, parent, ticket, at_child: false } => {
                 self.step(parent, Some(Input::ChildClosed { peer: child, ticket }));

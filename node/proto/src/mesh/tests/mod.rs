@@ -207,10 +207,12 @@ impl World {
 
     fn close_stream(&mut self, parent: PeerId, child: PeerId, ticket: u64) {
         if let Some((track, _)) = self.streams.remove(&(parent, child, ticket)) {
-            let closed = Input::ChildClosed { track: track.clone(), peer: child, ticket };
+            let closed = Input::Tree(track.clone(), banyan_tree::Input::ChildClosed { peer: child, ticket });
             self.later(Do::Input(parent, Box::new(closed)));
-            let reason = "closed".to_owned();
-            self.later(Do::Input(child, Box::new(Input::ParentClosed { track, peer: parent, ticket, reason })));
+            self.later(Do::Input(
+                child,
+                Box::new(Input::Tree(track, banyan_tree::Input::ParentClosed { peer: parent, ticket })),
+            ));
         }
     }
 
@@ -259,23 +261,34 @@ impl World {
             Output::CloseLink { peer, .. } => self.unlink(me, peer),
             Output::Open { track, parent, ticket, .. } => {
                 self.streams.insert((parent, me, ticket), (track.clone(), false));
-                self.later(Do::Input(parent, Box::new(Input::ChildOpened { track, peer: me, ticket })));
+                self.later(Do::Input(
+                    parent,
+                    Box::new(Input::Tree(track, banyan_tree::Input::ChildOpened { peer: me, ticket })),
+                ));
             }
             Output::Close { track, parent, ticket, .. } => {
                 if self.streams.remove(&(parent, me, ticket)).is_some() {
-                    self.later(Do::Input(parent, Box::new(Input::ChildClosed { track, peer: me, ticket })));
+                    self.later(Do::Input(
+                        parent,
+                        Box::new(Input::Tree(track, banyan_tree::Input::ChildClosed { peer: me, ticket })),
+                    ));
                 }
             }
             Output::Serve { track, child, ticket } => {
                 if let Some((_, open)) = self.streams.get_mut(&(me, child, ticket)) {
                     *open = true;
-                    self.later(Do::Input(child, Box::new(Input::ParentOpened { track, peer: me, ticket })));
+                    self.later(Do::Input(
+                        child,
+                        Box::new(Input::Tree(track, banyan_tree::Input::ParentOpened { peer: me, ticket })),
+                    ));
                 }
             }
             Output::Drop { track, child, ticket } => {
                 if self.streams.remove(&(me, child, ticket)).is_some() {
-                    let reason = "dropped".to_owned();
-                    self.later(Do::Input(child, Box::new(Input::ParentClosed { track, peer: me, ticket, reason })));
+                    self.later(Do::Input(
+                        child,
+                        Box::new(Input::Tree(track, banyan_tree::Input::ParentClosed { peer: me, ticket })),
+                    ));
                 }
             }
             Output::PersistIncarnation(_) | Output::StreamsWanted { .. } | Output::Defer { .. } => {}

@@ -210,9 +210,10 @@ impl Core {
                 self.mesh.tree(track).and_then(Tree::source).is_some_and(|source| source.epoch == line.epoch);
             if followed && std::mem::replace(&mut local.reported_bounds, bounds) != bounds {
                 let (_, oldest, next, is_partial) = bounds;
-                self.mesh.handle_input(now, mesh::Input::Ring { track: track.clone(), oldest, next });
+                self.mesh
+                    .handle_input(now, mesh::Input::Tree(track.clone(), banyan_tree::Input::Ring { oldest, next }));
                 if is_partial {
-                    self.mesh.handle_partial_object(now, track);
+                    self.mesh.handle_input(now, mesh::Input::Tree(track.clone(), banyan_tree::Input::NewestIsPartial));
                 }
             }
         }

@@ -225,7 +225,7 @@ impl Core {
             local.pulls.remove(&key);
             let (peer, ticket) = key;
             logging::debug!(%track, parent = %peer, reason, "the stream from the parent ended");
-            let input = mesh::Input::ParentClosed { track, peer, ticket, reason };
+            let input = mesh::Input::Tree(track, banyan_tree::Input::ParentClosed { peer, ticket });
             self.mesh.handle_input(Instant::now(), input);
         }
     }
@@ -248,7 +248,8 @@ impl Core {
             // The child is moving its stream to another connection. The tree need not be told.
             return self.serve(track, peer, ticket);
         }
-        self.mesh.handle_input(Instant::now(), mesh::Input::ChildOpened { track, peer, ticket });
+        self.mesh
+            .handle_input(Instant::now(), mesh::Input::Tree(track, banyan_tree::Input::ChildOpened { peer, ticket }));
     }
 
     /// Starts feeding `child` on the stream that it has opened with `ticket`.
@@ -263,12 +264,18 @@ impl Core {
         let waiting = local.waiting.remove(&(child, ticket));
         let line = local.shared.line();
         let (Some((mut stream, opening)), Some(line)) = (waiting, line) else {
-            self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer: child, ticket });
+            self.mesh.handle_input(
+                Instant::now(),
+                mesh::Input::Tree(track, banyan_tree::Input::ChildClosed { peer: child, ticket }),
+            );
             return;
         };
         if opening.epoch != line.epoch {
             logging::debug!(%track, %child, opening.epoch, ours = line.epoch, "the child follows another epoch");
-            self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer: child, ticket });
+            self.mesh.handle_input(
+                Instant::now(),
+                mesh::Input::Tree(track, banyan_tree::Input::ChildClosed { peer: child, ticket }),
+            );
             return;
         }
         let sent = Arc::clone(local.sent.entry(child).or_default());
@@ -316,7 +323,10 @@ impl Core {
             local.feeds.remove(&key);
             let (peer, ticket) = key;
             logging::debug!(%track, child = %peer, reason, "the stream to the child ended");
-            self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer, ticket });
+            self.mesh.handle_input(
+                Instant::now(),
+                mesh::Input::Tree(track, banyan_tree::Input::ChildClosed { peer, ticket }),
+            );
         }
     }
 }

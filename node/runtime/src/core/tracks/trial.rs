@@ -55,15 +55,14 @@ impl Core {
         }
         logging::debug!(%track, %parent, "the data connection to the parent does not answer");
         for ticket in self.tickets_of(&track, parent) {
-            let reason = "its connection does not answer".to_owned();
-            let input = mesh::Input::ParentClosed { track: track.clone(), peer: parent, ticket, reason };
+            let input = mesh::Input::Tree(track.clone(), banyan_tree::Input::ParentClosed { peer: parent, ticket });
             self.mesh.handle_input(now, input);
         }
     }
 
     fn report_brought(&mut self, now: Instant, track: &TrackName, brought: Vec<(u64, u64)>) {
         for (ticket, next) in brought {
-            self.mesh.handle_input(now, mesh::Input::Brought { track: track.clone(), ticket, next });
+            self.mesh.handle_input(now, mesh::Input::Tree(track.clone(), banyan_tree::Input::Brought { ticket, next }));
         }
     }
 
