@@ -137,7 +137,7 @@ proptest! {
                 prop_assert_eq!(publication.attached(), attached.len());
                 for depth in 0..3 {
                     let at = |row: &&&Row| of(row).depth == Some(depth) && row.believed_free() > 0;
-                    let open: Vec<&Row> = publication.open_at(depth).collect();
+                    let open: Vec<&Row> = publication.peers_at(depth, false).filter_map(|peer| table.live(peer)).collect();
                     let reserved: Vec<&Row> = publication.peers_at(depth, true).filter_map(|peer| table.live(peer)).collect();
                     prop_assert!(open.iter().all(|row| of(row).free > 0 && at(&row)));
                     prop_assert!(open.is_sorted_by_key(|row| of(row).children));
@@ -184,7 +184,7 @@ fn equal_candidates_come_in_another_order_for_every_node() {
             table.merge_row(Instant::now(), SignedOp::new(Op::Row(row), [0; 64]));
         }
         let publication = table.publication(&track, 1, origin).expect("indexed");
-        publication.open_at(1).map(|row| row.peer).collect::<Vec<_>>()
+        publication.peers_at(1, false).copied().collect::<Vec<_>>()
     });
     assert!(orders[0] != orders[1] && orders[1] != orders[2]);
 }

@@ -9,7 +9,6 @@
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
-    sync::OnceLock,
 };
 
 use crate::{PeerId, Role, Row, TrackEntry, TrackName, mix::mix_peer, op::SignedOp};
@@ -48,15 +47,12 @@ impl Publication {
         self.candidates.range(from..).next().map(Candidate::depth)
     }
 
-    /// The rows at `depth` that have a slot for an ordinary join, those with the fewest children first.
-    pub fn open_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
-        self.at(depth, false).filter_map(Candidate::shown_row)
-    }
-
-    /// The peers at `depth` whose only free slots are reserved for repairs if `is_reserved`, and otherwise those of
-    /// [`Self::open_at`]. No row is copied for it.
+    /// The peers at `depth` that have a slot for an ordinary join, those with the fewest children first. With `is_reserved`, the
+    /// peers whose only free slots are reserved for repairs instead.
     pub fn peers_at(&self, depth: u8, is_reserved: bool) -> impl Iterator<Item = &PeerId> {
-        self.at(depth, is_reserved).filter_map(Candidate::peer)
+        let last = rank(depth, is_reserved, u16::MAX, u32::MAX);
+        let from = self.candidates.range(Candidate::bound(rank(depth, is_reserved, 0, 0))..);
+        from.take_while(move |candidate| candidate.rank <= last).filter_map(Candidate::peer)
     }
 
     /// The peers that have a slot for an ordinary join, down to depth `deepest`; the shallowest first.
@@ -64,47 +60,19 @@ impl Publication {
         let depths = std::iter::successors(self.depth_from(0), |depth| self.depth_from(depth.checked_add(1)?));
         depths.take_while(move |depth| *depth <= deepest).flat_map(|depth| self.peers_at(depth, false))
     }
-
-    fn at(&self, depth: u8, is_reserved: bool) -> impl Iterator<Item = &Candidate> {
-        let last = rank(depth, is_reserved, u16::MAX, u32::MAX);
-        let from = self.candidates.range(Candidate::bound(rank(depth, is_reserved, 0, 0))..);
-        from.take_while(move |candidate| candidate.rank <= last)
-    }
 }
 
-/// A row with its sort key. It takes 24 bytes, since the row itself is shared.
+/// A row with its sort key. It takes 16 bytes, since the row itself is shared.
 #[derive(Debug, Clone)]
 struct Candidate {
     rank: u64,
     /// The signed row. `None` is a range bound, which sorts before all rows of the same rank.
     row: Option<SignedOp>,
-    unlisted: Option<Box<Unlisted>>,
-}
-
-/// A candidate's track entry that its signed row does not list. It is stored apart from the peer's other unlisted entries, so
-/// that it can change without them.
-#[derive(Debug, Clone)]
-struct Unlisted {
-    track: TrackName,
-    entry: TrackEntry,
-    /// The signed row extended by this entry; built on first use.
-    row: OnceLock<Box<Row>>,
 }
 
 impl Candidate {
     const fn bound(rank: u64) -> Self {
-        Self { rank, row: None, unlisted: None }
-    }
-
-    /// The row, with its entry for the candidate's track.
-    fn shown_row(&self) -> Option<&Row> {
-        let signed = self.row.as_ref()?.row()?;
-        let Some(unlisted) = &self.unlisted else { return Some(signed) };
-        Some(unlisted.row.get_or_init(|| {
-            let mut row = Box::new(signed.clone());
-            row.tracks.insert(unlisted.track.clone(), unlisted.entry.clone());
-            row
-        }))
+        Self { rank, row: None }
     }
 
     const fn depth(&self) -> u8 {
@@ -202,11 +170,7 @@ impl TrackIndex {
         let publication = self.publications.entry((track.clone(), entry.epoch, origin)).or_default();
         publication.published |= entry.role != Role::Member;
         publication.attached += usize::from(entry.depth.is_some());
-        if let Some(mut candidate) = candidate(self.salt, signed, row, entry) {
-            if row.tracks.get(track) != Some(entry) {
-                let unlisted = Unlisted { track: track.clone(), entry: entry.clone(), row: OnceLock::new() };
-                candidate.unlisted = Some(Box::new(unlisted));
-            }
+        if let Some(candidate) = candidate(self.salt, signed, row, entry) {
             publication.candidates.insert(candidate);
         }
     }
@@ -231,8 +195,7 @@ impl TrackIndex {
     pub(super) fn picture(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let mut picture = Vec::new();
         for (key, of) in &self.publications {
-            let candidates: Vec<_> =
-                of.candidates.iter().map(|c| (c.rank, c.shown_row().expect("a row").clone())).collect();
+            let candidates: Vec<_> = of.candidates.iter().map(|c| (c.rank, c.row.clone())).collect();
             picture.push((key.clone(), of.published, of.attached, candidates));
         }
         picture
@@ -251,5 +214,5 @@ fn candidate(salt: u64, signed: &SignedOp, row: &Row, entry: &TrackEntry) -> Opt
     // The hash is well mixed, so its low half is enough.
     let tie = mix_peer(salt, &row.peer) as u32;
     let rank = rank(depth, reserved, entry.children, tie);
-    if row.believed_free() > 0 { Some(Candidate { rank, row: Some(signed.clone()), unlisted: None }) } else { None }
+    if row.believed_free() > 0 { Some(Candidate { rank, row: Some(signed.clone()) }) } else { None }
 }
