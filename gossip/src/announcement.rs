@@ -6,7 +6,7 @@ use crate::{Keys, MeshName, PeerId, Signed, TrackName};
 
 /// The origin's signed statement that it publishes a track under an epoch, with the publication's flags.
 /// Parents pass the announcement down with the root path, so that no node pulls objects of a forged publication.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
     /// Flags that say how the track is published. This crate does not interpret them.
     #[serde(rename = "t")]
@@ -33,12 +33,6 @@ impl Announcement {
     #[must_use]
     pub fn is_of(&self, keys: &dyn Keys, mesh: &MeshName, track: &TrackName, epoch: u64, origin: &PeerId) -> bool {
         keys.verify(origin, &Signed::track(mesh, &body(track, epoch, self.terms)), &self.signature)
-    }
-}
-
-impl std::fmt::Debug for Announcement {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Deed").field("terms", &self.terms).finish_non_exhaustive()
     }
 }
 

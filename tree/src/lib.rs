@@ -69,7 +69,7 @@ pub use machine::{
     crowd::{DOUBLING, Offers},
     notice_delay,
 };
-pub use message::{BACKUPS_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
+pub use message::{BACKUPS_MAX, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;

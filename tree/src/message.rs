@@ -188,35 +188,22 @@ impl fmt::Display for RefuseReason {
     }
 }
 
-/// A message that no honest peer sends. The sender is at fault, and the message has no effect.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("malformed tree message: {0}")]
-pub struct Malformed(pub &'static str);
-
 impl Message {
-    /// Checks the limits that decoding does not enforce.
-    ///
-    /// # Errors
-    /// [`Malformed`] with the first bound that is broken.
-    pub fn check(&self, from: &PeerId) -> Result<(), Malformed> {
+    /// Whether the message is within the limits that decoding does not enforce. An honest peer sends no other.
+    pub(crate) fn is_well_formed(&self, from: &PeerId) -> bool {
         match self {
             Self::Accept { path, source, backups, .. } => {
-                check_path(path, from)?;
-                check_list(backups, BACKUPS_MAX)?;
-                if path[0] == source.origin { Ok(()) } else { Err(Malformed("accepted below no origin")) }
+                is_valid_path(path, from) && path[0] == source.origin && backups.len() <= BACKUPS_MAX
             }
-            Self::Path { path, backups, .. } => {
-                check_path(path, from)?;
-                check_list(backups, BACKUPS_MAX)
-            }
-            Self::Refuse { try_instead, .. } | Self::Shed { try_instead } => check_list(try_instead, TRY_INSTEAD_MAX),
+            Self::Path { path, backups, .. } => is_valid_path(path, from) && backups.len() <= BACKUPS_MAX,
+            Self::Refuse { try_instead, .. } | Self::Shed { try_instead } => try_instead.len() <= TRY_INSTEAD_MAX,
             Self::Join { .. }
             | Self::Pulse { .. }
             | Self::Height { .. }
             | Self::Detach { .. }
             | Self::Redirect { .. }
             | Self::Summon { .. }
-            | Self::Summoned { .. } => Ok(()),
+            | Self::Summoned { .. } => true,
         }
     }
 
@@ -233,19 +220,7 @@ impl Message {
     }
 }
 
-fn check_path(path: &[PeerId], from: &PeerId) -> Result<(), Malformed> {
-    if path.len() > PATH_MAX {
-        return Err(Malformed("path too long"));
-    }
-    if path.last() != Some(from) {
-        return Err(Malformed("path does not end at the sender"));
-    }
-    if path.iter().collect::<BTreeSet<_>>().len() < path.len() {
-        return Err(Malformed("path goes in a circle"));
-    }
-    Ok(())
-}
-
-const fn check_list(list: &[PeerId], max: usize) -> Result<(), Malformed> {
-    if list.len() > max { Err(Malformed("too many peers named")) } else { Ok(()) }
+/// Whether a root path is bounded, ends at its sender, and names no peer twice.
+fn is_valid_path(path: &[PeerId], from: &PeerId) -> bool {
+    path.len() <= PATH_MAX && path.last() == Some(from) && path.iter().collect::<BTreeSet<_>>().len() == path.len()
 }

@@ -114,7 +114,7 @@ impl Gossip {
             salt,
             table: PeerTable::new(salt),
             own: OwnRow::default(),
-            push: Push::new(),
+            push: Push::default(),
             had_sites: false,
             suspicions: Suspicions::default(),
             accuser: None,

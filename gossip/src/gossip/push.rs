@@ -54,7 +54,7 @@ pub(super) struct News {
 }
 
 /// The push state of all links, and the queue of outgoing ops.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Push {
     links: BTreeMap<PeerId, Link>,
     /// The bit mask of the links that are not pruned.
@@ -73,23 +73,6 @@ pub(super) struct Push {
 }
 
 impl Push {
-    /// Creates the state without any links.
-    pub(super) fn new() -> Self {
-        let heard = Heard { places: Vec::new() };
-        Self {
-            links: BTreeMap::new(),
-            feeding: 0,
-            has_chosen_feeds: false,
-            introducer: None,
-            pending: VecDeque::new(),
-            delayed: VecDeque::new(),
-            delayed_until: None,
-            heard,
-            due: None,
-            last_push: None,
-        }
-    }
-
     /// Adds a link to `peer`. Both directions start unpruned.
     pub(super) fn add_link(&mut self, peer: PeerId) {
         self.remove_link(&peer);
@@ -363,7 +346,7 @@ fn newest(news: VecDeque<News>) -> VecDeque<News> {
 }
 
 /// A cache of the links that delivered each recent op. A later op may evict an entry, which costs at most a redundant copy.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Heard {
     /// Pairs of an op's hash and a mask of links, indexed by the hash. Allocated at the first op.
     places: Vec<(u64, u64)>,
@@ -429,7 +412,7 @@ mod tests {
     #[test]
     fn a_hub_pushes_to_a_few_links_at_once_and_to_the_others_what_is_newest_later() {
         let (now, me) = (Instant::now(), peer(250));
-        let mut push = Push::new();
+        let mut push = Push::default();
         (0..40).for_each(|index| push.add_link(peer(index)));
         (0..3).for_each(|index| push.on_prune(&peer(index)));
         let versions = |batches: Vec<(PeerId, Vec<SignedOp>)>| -> Vec<(PeerId, Vec<u64>)> {
@@ -456,7 +439,7 @@ mod tests {
     #[test]
     fn links_beyond_the_seats_are_never_pruned_and_a_seat_is_taken_again() {
         let now = Instant::now();
-        let mut push = Push::new();
+        let mut push = Push::default();
         (0..70).for_each(|index| push.add_link(peer(index)));
         assert!(!push.has_seen_op(of(&OP)));
         assert!(!push.on_new_op(now, &peer(69), &OP.author, of(&OP)));
@@ -475,7 +458,7 @@ mod tests {
     #[test]
     fn news_by_a_link_pruned_long_ago_is_what_others_should_have_pushed() {
         let now = Instant::now();
-        let mut push = Push::new();
+        let mut push = Push::default();
         (1..3).for_each(|index| push.add_link(peer(index)));
         push.on_new_op(now, &peer(1), &OP.author, of(&OP));
         assert!(push.on_duplicate(now, &peer(2), &OP.author, of(&OP), 1));
@@ -492,7 +475,7 @@ mod tests {
     #[test]
     fn of_news_that_waits_the_oldest_goes_beyond_the_bound() {
         let now = Instant::now();
-        let mut push = Push::new();
+        let mut push = Push::default();
         let event = |version| UserEvent { id: OpId { version, ..OP }, name: "a".to_owned(), payload: String::new() };
         let news = |version| {
             let op = SignedOp::new(Op::UserEvent(event(version)), [0; 64]);

@@ -42,10 +42,10 @@ impl Tree {
             Input::Unsubscribe | Input::Leave => self.begin_leaving(now, cx),
             Input::Ring { oldest, next } => self.on_ring(now, oldest, next),
             Input::Brought { ticket, next } => self.on_brought(now, cx, ticket, next),
-            Input::Message { from, message } => match message.check(&from) {
-                Ok(()) => self.on_message(now, cx, from, message),
-                Err(_) => self.malformed += 1,
-            },
+            Input::Message { from, message } if message.is_well_formed(&from) => {
+                self.on_message(now, cx, from, message)
+            }
+            Input::Message { .. } => self.malformed += 1,
             Input::LinkUp { peer } => {
                 self.resend_join(now, cx, peer);
                 self.on_link_up(now, cx, peer);

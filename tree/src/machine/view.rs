@@ -82,6 +82,12 @@ impl Tree {
         self.children.open()
     }
 
+    /// Whether `peer` is among the [`children`](Self::children).
+    #[must_use]
+    pub fn has_child(&self, peer: &PeerId) -> bool {
+        self.children.is_open(peer)
+    }
+
     /// Slots that this tree holds: its children and its reservations.
     #[must_use]
     pub fn slots_held(&self) -> usize {

@@ -156,7 +156,7 @@ fn has_adopted_orphans(mesh: &Mesh, name: &TrackName, tree: &Tree, lost: &PeerId
             continue;
         };
         let may_be_orphan = entry.parent == Some(*lost) || entry.depth.is_none();
-        if may_be_orphan && !tree.children().any(|(child, _)| child == row.peer) {
+        if may_be_orphan && !tree.has_child(&row.peer) {
             return false;
         }
     }

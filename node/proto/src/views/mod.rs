@@ -146,7 +146,7 @@ pub struct Track {
 }
 
 /// This node's role, state and counters in a track.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TrackHere {
     /// The role: `origin`, `relay`, `leaf`, or `volunteer` (relays the track without subscribing to it).
     pub role: String,

@@ -20,7 +20,7 @@ impl View for Why {
 }
 
 /// An explanation of why this node has its current parent on a track, or none.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct WhyTrack {
     /// The track.
     pub track: String,

@@ -179,6 +179,10 @@ impl Children {
         self.all.contains_key(peer)
     }
 
+    pub(crate) fn is_open(&self, peer: &PeerId) -> bool {
+        self.all.get(peer).is_some_and(Child::is_open)
+    }
+
     /// Whether `peer` is a child that is not shed.
     pub(crate) fn stays(&self, peer: &PeerId) -> bool {
         self.all.get(peer).is_some_and(Child::stays)

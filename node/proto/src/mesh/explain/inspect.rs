@@ -173,20 +173,9 @@ fn here(tree: &Tree) -> Option<TrackHere> {
         parent: tree.parent().map(|peer| peer.to_string()),
         depth: entry.depth,
         children: tree.children().map(|(peer, _)| peer.to_string()).collect(),
-        mode: None,
-        integrity: None,
-        ring_oldest: 0,
-        ring_next: 0,
-        ring_bytes: 0,
-        objects: 0,
-        bytes: 0,
-        sent_objects: 0,
-        sent_bytes: 0,
-        duplicates: 0,
-        missing: 0,
-        subscribers: 0,
         needs_bytes_per_s: tree.load().rate,
         children_max: children_max(tree),
+        ..TrackHere::default()
     })
 }
 

@@ -188,7 +188,7 @@ impl Mesh {
     /// Handles a report. Reports from peers that are not children are ignored: a child that was just dropped may still send
     /// one.
     pub(in crate::mesh) fn on_report(&mut self, from: PeerId, track: &TrackName, report: Report) {
-        let is_child = self.trees.get(track).is_some_and(|tree| tree.children().any(|(child, _)| child == from));
+        let is_child = self.trees.get(track).is_some_and(|tree| tree.has_child(&from));
         if is_child && self.offload.entry(track.clone()).or_default().take(self.me, from, report).is_err() {
             self.close_link(from, ByeReason::Misbehaved, "a report beyond its bound");
         }

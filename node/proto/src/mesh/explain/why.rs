@@ -54,22 +54,10 @@ pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
         });
         return Some(WhyTrack {
             track: name.to_string(),
-            role: None,
             state: "idle".to_owned(),
             origin,
-            parent: None,
-            depth: None,
-            root_path: Vec::new(),
-            lenders: Vec::new(),
-            backups: Vec::new(),
-            children: Vec::new(),
             uplink_bytes_per_s: mesh.uplink(),
-            needs_bytes_per_s: 0,
-            children_max: None,
-            search: None,
-            candidates: Vec::new(),
-            candidates_total: 0,
-            moves: Vec::new(),
+            ..WhyTrack::default()
         });
     };
     let table = mesh.table_with_census(&Query::Track(name.clone()));
@@ -225,7 +213,7 @@ fn to_me(mesh: &Mesh, track: &TrackName, peer: &PeerId) -> Option<&'static str> 
     let tree = mesh.tree(track)?;
     if tree.parent() == Some(*peer) {
         Some("parent")
-    } else if tree.children().any(|(child, _)| child == *peer) {
+    } else if tree.has_child(peer) {
         Some("child")
     } else if tree.backups().contains(peer) {
         Some("backup")

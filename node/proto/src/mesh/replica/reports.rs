@@ -68,7 +68,7 @@ impl Replica {
     /// Handles the report that the peer `from` has sent.
     pub(super) fn on_report(&mut self, mesh: &mut Mesh, name: &TrackName, from: PeerId, report: SubscriberReport) {
         // Accept reports only from children, so that a report can circulate only for as long as the tree has a loop.
-        if mesh.tree(name).into_iter().flat_map(Tree::children).any(|(child, _)| child == from) {
+        if mesh.tree(name).is_some_and(|tree| tree.has_child(&from)) {
             self.pass_report(mesh, name, report);
         }
     }

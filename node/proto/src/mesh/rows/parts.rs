@@ -266,7 +266,7 @@ impl Mesh {
     /// Whether `peer`, which has asked for `track`, still lacks a place in the tree of `epoch`.
     fn is_waiting(&self, peer: &PeerId, track: &TrackName, epoch: u64) -> bool {
         if let Some(tree) = self.trees.get(track)
-            && tree.children().any(|(child, _)| child == *peer)
+            && tree.has_child(peer)
         {
             return false;
         }

@@ -42,7 +42,7 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// Whether `peer` is this node's child in any tree.
     fn has_child(&self, peer: &PeerId) -> bool {
-        self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer))
+        self.trees.values().any(|tree| tree.has_child(peer))
     }
 
     /// The least round-trip time that any link to the site of `peer` has had.

@@ -46,11 +46,8 @@ pub(super) struct Congestion {
 
 impl Congestion {
     /// Bytes a second to which the uplink is limited.
-    pub(super) const fn rate(&self) -> Option<u64> {
-        match self.limit {
-            Some(limit) => Some(limit.rate),
-            None => None,
-        }
+    pub(super) fn rate(&self) -> Option<u64> {
+        self.limit.map(|limit| limit.rate)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {

@@ -25,7 +25,7 @@ use crate::{
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
     #[must_use]
-    pub const fn uplink(&self) -> Option<u64> {
+    pub fn uplink(&self) -> Option<u64> {
         self.uplink.rate()
     }
 
@@ -246,7 +246,7 @@ impl Mesh {
         ends: [PeerId; 2],
         carries: u64,
     ) {
-        if self.trees.get(&track).is_some_and(|tree| tree.children().any(|(child, _)| child == from)) {
+        if self.trees.get(&track).is_some_and(|tree| tree.has_child(&from)) {
             self.step_uplink(now, |uplink, cx| uplink.report_narrow_link(now, cx, track, ends, carries));
         }
     }

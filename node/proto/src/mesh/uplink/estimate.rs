@@ -46,11 +46,8 @@ pub(super) struct Capacity {
 
 impl Capacity {
     /// The speed of the uplink.
-    pub(super) const fn rate(&self) -> Option<u64> {
-        match self.uplink {
-            Some((rate, _)) => Some(rate),
-            None => None,
-        }
+    pub(super) fn rate(&self) -> Option<u64> {
+        self.uplink.map(|(rate, _)| rate)
     }
 
     pub(super) fn source(&self) -> Option<Source> {

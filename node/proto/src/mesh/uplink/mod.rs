@@ -149,11 +149,8 @@ impl Uplink {
     }
 
     /// The uplink estimate that this node publishes: its speed, or else what it has carried when it was full.
-    const fn rate(&self) -> Option<u64> {
-        match self.capacity.rate() {
-            None => self.congestion.rate(),
-            rate => rate,
-        }
+    fn rate(&self) -> Option<u64> {
+        self.capacity.rate().or(self.congestion.rate())
     }
 
     /// The bytes a second that the children may use now.
