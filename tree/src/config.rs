@@ -74,6 +74,6 @@ pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which a node in a fragment (a subtree cut off from the origin) looks for a parent by itself.
 pub(crate) const STALLED_TIMEOUT: Duration = Duration::from_secs(20);
 /// The backoff between requests for a volunteer relay while every slot is taken: (first wait, longest wait).
-pub(crate) const SUMMON_BACKOFF: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(10));
+pub(crate) const RELAY_REQUEST_BACKOFF: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(10));
 /// Time after which an unused volunteer leaves.
 pub(crate) const VOLUNTEER_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

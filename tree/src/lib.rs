@@ -25,7 +25,7 @@
 //!
 //! # Volunteers
 //! If a node finds every slot of the track taken, it asks peers outside the track, one at a time, to relay it
-//! ([`Message::Summon`]). Such a *volunteer* takes part like any other member ([`Input::Volunteer`]), and leaves when
+//! ([`Message::RelayRequest`]). Such a *volunteer* takes part like any other member ([`Input::Volunteer`]), and leaves when
 //! nobody has needed it for a while.
 //!
 //! # Crowds
@@ -69,7 +69,7 @@ pub use machine::{
     crowd::{DOUBLING, Offers},
     notice_delay,
 };
-pub use message::{BACKUPS_MAX, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
+pub use message::{BACKUPS_MAX, Message, PATH_MAX, RefuseReason, RelayRefusal, TRY_INSTEAD_MAX};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;

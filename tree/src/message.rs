@@ -103,20 +103,22 @@ pub enum Message {
         to: PeerId,
     },
     /// A request to a peer outside of the track to relay it, because every slot is taken.
-    Summon {
+    #[serde(rename = "Summon")]
+    RelayRequest {
         /// The publication that the sender follows.
         source: Source,
     },
-    /// The answer to a `Summon`.
-    Summoned {
+    /// The answer to a `RelayRequest`.
+    #[serde(rename = "Summoned")]
+    RelayResponse {
         /// The reason for a refusal. `None` if the peer relays the track; its row will show when it has a free slot.
-        refused: Option<Unwilling>,
+        refused: Option<RelayRefusal>,
     },
 }
 
 /// Why a node does not become a volunteer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Unwilling {
+pub enum RelayRefusal {
     /// The peer relays only tracks that it follows.
     #[error("relays only what it follows")]
     Never,
@@ -202,14 +204,14 @@ impl Message {
             | Self::Height { .. }
             | Self::Detach { .. }
             | Self::Redirect { .. }
-            | Self::Summon { .. }
-            | Self::Summoned { .. } => true,
+            | Self::RelayRequest { .. }
+            | Self::RelayResponse { .. } => true,
         }
     }
 
     /// The response to this message from a node that is not in the track; `None` if the message needs no response.
     #[must_use]
-    pub fn refusal_of_stranger(&self) -> Option<Self> {
+    pub fn response_outside_track(&self) -> Option<Self> {
         match self {
             Self::Join { request, .. } => {
                 Some(Self::Refuse { request: *request, reason: RefuseReason::NotHere, try_instead: Vec::new() })

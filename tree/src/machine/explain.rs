@@ -236,7 +236,7 @@ impl Tree {
             step,
             left: search.phase.deadline().saturating_duration_since(now),
             last_failure: search.last_failure,
-            volunteer: self.summons.asked,
+            volunteer: self.recruiting.asked,
         }
     }
 

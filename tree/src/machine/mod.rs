@@ -38,7 +38,7 @@ use self::{
     shape::Shape,
     sites::Sites,
     upstream::{Upstream, backup::Backups, moves::Moves, withheld::Pauses},
-    volunteer::Summons,
+    volunteer::Recruiting,
 };
 use crate::{Config, Context, Event, Message, Output, Right, Source, State, message::PATH_MAX, source::OriginAge};
 
@@ -74,7 +74,7 @@ pub struct Tree {
     moves: Moves,
     progress: progress::Progress,
     pauses: Pauses,
-    summons: Summons,
+    recruiting: Recruiting,
     crowd: Crowd,
     sites: Sites,
     shape: Shape,
@@ -135,7 +135,7 @@ impl Tree {
             moves: Moves::new(now),
             progress: progress::Progress::default(),
             pauses: Pauses::new(now),
-            summons: Summons::default(),
+            recruiting: Recruiting::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),
             shape: Shape::default(),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Part, Tree, upstream::search::Goal, volunteer::Summons};
+use super::{Part, Tree, upstream::search::Goal, volunteer::Recruiting};
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
@@ -50,7 +50,7 @@ impl Tree {
             self.cancel_search(cx);
         }
         self.reset_upstream(cx);
-        self.summons = Summons::default();
+        self.recruiting = Recruiting::default();
         self.sites.forget_publication();
         self.fit.forget_publication();
         self.ring = None;

@@ -59,7 +59,7 @@ impl Tree {
             Input::ConnectFailed { peer } => {
                 self.on_backup_lost(now, peer);
                 self.on_connect_failed(now, cx, peer);
-                self.on_summons_failed(now, peer);
+                self.on_relay_request_failed(now, peer);
             }
             Input::Silent { peer } => self.on_silent(now, cx, peer),
             Input::Lost { peer } => {
@@ -144,7 +144,7 @@ impl Tree {
             self.upstream.phase().map(Phase::deadline),
             self.moves.deadline(),
             self.pauses.deadline(),
-            self.summons.at,
+            self.recruiting.at,
             self.idle_until,
             self.crowd.deadline(),
         ];
@@ -192,8 +192,8 @@ impl Tree {
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
             Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
             Message::Redirect { to } => self.on_redirect(now, cx, from, to),
-            Message::Summon { .. } => self.on_summon(from),
-            Message::Summoned { refused } => self.on_summoned(now, from, refused),
+            Message::RelayRequest { .. } => self.on_relay_request(from),
+            Message::RelayResponse { refused } => self.on_relay_response(now, from, refused),
         }
     }
 

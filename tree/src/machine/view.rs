@@ -134,7 +134,7 @@ impl Tree {
     #[must_use]
     pub fn link_peers(&self) -> BTreeSet<PeerId> {
         let asked = self.upstream.candidate();
-        let upstream = self.parent().into_iter().chain(asked).chain(self.summons.asked);
+        let upstream = self.parent().into_iter().chain(asked).chain(self.recruiting.asked);
         upstream.chain(self.children.peers()).chain(self.backups().iter().copied()).collect()
     }
 
@@ -218,7 +218,7 @@ impl Tree {
         assert!(!self.backups().contains(&self.me), "a node is not its own backup");
         if self.volunteer {
             assert_ne!(self.part, Part::Origin { ended: false }, "who publishes is no volunteer");
-            assert!(self.summons.at.is_none(), "volunteers summon nobody");
+            assert!(self.recruiting.at.is_none(), "a volunteer recruits no other");
         }
         if self.left {
             assert!(self.children.is_empty() && self.parent().is_none(), "who has left holds nothing");

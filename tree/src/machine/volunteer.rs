@@ -1,6 +1,6 @@
 //! Volunteers: nodes that relay a track which they do not follow, for as long as other nodes need them.
 //!
-//! The seeker (a node that looks for a parent): when all subscribers' slots are taken, it *summons* (recruits) one peer with
+//! The seeker (a node that looks for a parent): when all subscribers' slots are taken, it recruits one peer with
 //! spare slots, and after a while another. It draws two random peers and asks the one with more slots (the power of two choices).
 //! Each seeker first waits for a random time, and a volunteer's row soon shows its free slots. So even many seekers recruit only
 //! a few volunteers.
@@ -14,27 +14,27 @@ use banyan_gossip::{PeerId, RelayPolicy, Role, Row, backoff};
 
 use super::{Part, Tree};
 use crate::{
-    Context, Message, NotAsked, Output, StuckReason, Unwilling,
+    Context, Message, NotAsked, Output, RelayRefusal, StuckReason,
     candidates::{Eligibility, SAMPLES},
-    config::{REFUSAL_EXCLUSION, SUMMON_BACKOFF, VOLUNTEER_IDLE_TIMEOUT},
+    config::{REFUSAL_EXCLUSION, RELAY_REQUEST_BACKOFF, VOLUNTEER_IDLE_TIMEOUT},
 };
 
 /// Free slots that a volunteer must have. It needs more than one, because it takes up a slot at its own parent.
 pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
 
-/// Time for which an unused volunteer stays in a publication that has ended. Only the peer that has summoned it may still come.
+/// Time for which an unused volunteer stays in a publication that has ended. Only the peer that has recruited it may still come.
 const ENDED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The state of the search for a volunteer. It is reset when this node gets a parent.
 #[derive(Debug, Default)]
-pub(super) struct Summons {
-    /// Time at which the next peer is summoned.
+pub(super) struct Recruiting {
+    /// Time at which the next peer is asked to relay.
     pub(super) at: Option<Instant>,
-    /// The peer that is being summoned. It may have to be dialled first.
+    /// The peer that is being asked to relay. It may have to be dialled first.
     pub(super) asked: Option<PeerId>,
     /// Whether this node waits for its link to the `asked` peer to come up.
     connecting: bool,
-    /// The number of peers summoned so far; sets the backoff.
+    /// The number of peers asked so far; sets the backoff.
     count: u32,
 }
 
@@ -44,23 +44,23 @@ impl Tree {
     /// Schedules a request for a volunteer if the search failed because every slot is taken.
     pub(super) fn want_volunteer(&mut self, now: Instant, reason: StuckReason) {
         if reason != StuckReason::AllFull || self.volunteer {
-            self.summons.at = None;
-        } else if self.summons.at.is_none() {
-            self.summons.at = Some(now + self.summon_wait(self.summons.count));
+            self.recruiting.at = None;
+        } else if self.recruiting.at.is_none() {
+            self.recruiting.at = Some(now + self.relay_request_delay(self.recruiting.count));
         }
     }
 
-    /// The backoff with jitter, so that seekers do not summon together.
-    fn summon_wait(&mut self, count: u32) -> Duration {
-        let full = backoff(SUMMON_BACKOFF, count);
+    /// The backoff with jitter, so that seekers do not ask together.
+    fn relay_request_delay(&mut self, count: u32) -> Duration {
+        let full = backoff(RELAY_REQUEST_BACKOFF, count);
         full / 4 + full.mul_f64(self.rng.f64()) * 3 / 4
     }
 
     pub(super) fn on_volunteer_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.summons.at.is_some_and(|at| at <= now) {
-            self.summons.at = None;
+        if self.recruiting.at.is_some_and(|at| at <= now) {
+            self.recruiting.at = None;
             if self.upstream.needs_new_parent() {
-                self.summon(now, cx);
+                self.request_relay(now, cx);
             }
         }
         if self.idle_until.is_some_and(|at| at <= now) {
@@ -68,28 +68,28 @@ impl Tree {
         }
     }
 
-    fn summon(&mut self, now: Instant, cx: &Context<'_>) {
-        self.summons.count += 1;
-        self.summons.at = Some(now + self.summon_wait(self.summons.count));
-        self.summons.asked = self.draw_volunteer(now, cx);
-        let Some(peer) = self.summons.asked else {
+    fn request_relay(&mut self, now: Instant, cx: &Context<'_>) {
+        self.recruiting.count += 1;
+        self.recruiting.at = Some(now + self.relay_request_delay(self.recruiting.count));
+        self.recruiting.asked = self.draw_volunteer(now, cx);
+        let Some(peer) = self.recruiting.asked else {
             return;
         };
-        self.summons.connecting = !cx.links.linked(&peer);
-        if self.summons.connecting {
+        self.recruiting.connecting = !cx.links.linked(&peer);
+        if self.recruiting.connecting {
             self.push(Output::Connect { peer });
         } else {
-            self.send_summon(peer);
+            self.send_relay_request(peer);
         }
     }
 
-    fn send_summon(&mut self, peer: PeerId) {
+    fn send_relay_request(&mut self, peer: PeerId) {
         if let Some(source) = self.source {
-            self.send(peer, Message::Summon { source });
+            self.send(peer, Message::RelayRequest { source });
         }
     }
 
-    /// Draws a peer to summon. Peers with the policy `always` come first.
+    /// Draws a peer to ask. Peers with the policy `always` come first.
     fn draw_volunteer(&mut self, now: Instant, cx: &Context<'_>) -> Option<PeerId> {
         let mut rng = self.rng.fork();
         let sample = (0..SAMPLES).filter_map(|_| cx.peers.sample_live(&mut rng));
@@ -109,35 +109,35 @@ impl Tree {
     }
 
     pub(super) fn on_volunteer_linked(&mut self, peer: PeerId) {
-        if self.summons.asked == Some(peer) && std::mem::take(&mut self.summons.connecting) {
-            self.send_summon(peer);
+        if self.recruiting.asked == Some(peer) && std::mem::take(&mut self.recruiting.connecting) {
+            self.send_relay_request(peer);
         }
     }
 
-    pub(super) fn on_summoned(&mut self, now: Instant, from: PeerId, refused: Option<Unwilling>) {
+    pub(super) fn on_relay_response(&mut self, now: Instant, from: PeerId, refused: Option<RelayRefusal>) {
         if refused.is_some() {
-            self.on_summons_failed(now, from);
+            self.on_relay_request_failed(now, from);
         }
     }
 
-    /// Excludes `peer`, and summons another peer soon.
-    pub(super) fn on_summons_failed(&mut self, now: Instant, peer: PeerId) {
-        if self.summons.asked == Some(peer) {
-            self.summons.asked = None;
-            self.summons.connecting = false;
+    /// Excludes `peer`, and asks another peer soon.
+    pub(super) fn on_relay_request_failed(&mut self, now: Instant, peer: PeerId) {
+        if self.recruiting.asked == Some(peer) {
+            self.recruiting.asked = None;
+            self.recruiting.connecting = false;
             self.upstream.exclusions.exclude(now, peer, REFUSAL_EXCLUSION, NotAsked::Unwilling);
-            let soon = now + self.summon_wait(0);
-            self.summons.at = self.summons.at.map(|at| at.min(soon));
+            let soon = now + self.relay_request_delay(0);
+            self.recruiting.at = self.recruiting.at.map(|at| at.min(soon));
         }
     }
 
     // --- The volunteer -----------------------------------------------------------------------
 
-    /// Responds to a `Summon` when this node is in the track already. The sender sees in this node's row whether it has room.
-    pub(super) fn on_summon(&mut self, from: PeerId) {
+    /// Responds to a `RelayRequest` when this node is in the track already. The sender sees in this node's row whether it has room.
+    pub(super) fn on_relay_request(&mut self, from: PeerId) {
         let coming = self.volunteer && self.leaving.is_none();
-        let refused = if coming { None } else { Some(Unwilling::Inside) };
-        self.send(from, Message::Summoned { refused });
+        let refused = if coming { None } else { Some(RelayRefusal::Inside) };
+        self.send(from, Message::RelayResponse { refused });
     }
 
     /// Sets the time at which a volunteer without children, or without a parent, leaves.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use banyan_gossip::{PeerId, Presence, RelayPolicy, Role, TrackEntry};
-use banyan_tree::{Config, Input, Message, Output, State, StuckReason, Unwilling};
+use banyan_tree::{Config, Input, Message, Output, RelayRefusal, State, StuckReason};
 
 use crate::kit::{SOURCE, Solo, ms, peer};
 
@@ -18,14 +18,14 @@ fn starving() -> Solo {
 
 fn summoned(solo: &Solo) -> Vec<PeerId> {
     let to = |output: &Output| match output {
-        Output::Send { to, message: Message::Summon { source } } if *source == SOURCE => Some(*to),
+        Output::Send { to, message: Message::RelayRequest { source } } if *source == SOURCE => Some(*to),
         _ => None,
     };
     solo.outputs.iter().filter_map(to).collect()
 }
 
 fn refuse(solo: &mut Solo, from: PeerId) {
-    solo.message(from, Message::Summoned { refused: Some(Unwilling::Full) });
+    solo.message(from, Message::RelayResponse { refused: Some(RelayRefusal::Full) });
 }
 
 /// Peer 50, which relays for others, attached to the origin.

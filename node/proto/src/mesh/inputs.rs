@@ -165,11 +165,11 @@ impl Mesh {
         }
         if self.trees.contains_key(&track) {
             self.tree_input(now, &track, banyan_tree::Input::Message { from, message });
-        } else if let banyan_tree::Message::Summon { source } = message {
+        } else if let banyan_tree::Message::RelayRequest { source } = message {
             let refused = self.volunteer(now, from, &track, source).err();
-            let message = banyan_tree::Message::Summoned { refused };
+            let message = banyan_tree::Message::RelayResponse { refused };
             self.send(from, Control::Tree { track, message, announcement: None, age_ms: None });
-        } else if let Some(message) = message.refusal_of_stranger() {
+        } else if let Some(message) = message.response_outside_track() {
             self.send(from, Control::Tree { track, message, announcement: None, age_ms: None });
         }
     }

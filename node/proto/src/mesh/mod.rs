@@ -73,7 +73,7 @@ use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
 pub use uplink::{lag::behind_if_blocked, probe::ProbeMessage};
-use volunteer::SummonLimiter;
+use volunteer::RelayRequestLimiter;
 pub use whereabouts::Whereabouts;
 
 /// Gossip, trees and links of one node.
@@ -133,7 +133,7 @@ pub struct Mesh {
     library: Option<LibraryDigest>,
     /// The number of free slots when the own row was last rebuilt.
     free_at_rebuild: u16,
-    summon_limiter: SummonLimiter,
+    relay_request_limiter: RelayRequestLimiter,
     /// The deadline for leaving the mesh; `None` unless this node is leaving.
     leaving: Option<Instant>,
     /// Whether this node has finished leaving the mesh.
@@ -197,7 +197,7 @@ impl Mesh {
             row_rebuilt_at: now,
             library: None,
             free_at_rebuild: capacity,
-            summon_limiter: SummonLimiter::new(now),
+            relay_request_limiter: RelayRequestLimiter::new(now),
             leaving: None,
             left: false,
             next_idle_check: now + links::dialing::IDLE_CHECK_INTERVAL,

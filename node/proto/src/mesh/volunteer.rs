@@ -6,27 +6,27 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, RelayPolicy, Role, Said, TrackKey, TrackName};
-use banyan_tree::{Right, Source, Tree, Unwilling, VOLUNTEER_SLOTS_MIN};
+use banyan_tree::{RelayRefusal, Right, Source, Tree, VOLUNTEER_SLOTS_MIN};
 
 use super::{Mesh, TRACKS_MAX};
 
 /// Maximum number of tracks relayed for others; their object buffers count against the node's shared memory limit.
 const VOLUNTEERED_MAX: usize = 256;
-/// Maximum number of relay requests (`Summon`) from one peer, over all tracks, in each [`RATE_WINDOW`].
-const SUMMONS_MAX: u16 = 512;
-/// The period of the rate limit [`SUMMONS_MAX`].
+/// Maximum number of relay requests from one peer, over all tracks, in each [`RATE_WINDOW`].
+const REQUESTS_MAX: u16 = 512;
+/// The period of the rate limit [`REQUESTS_MAX`].
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of peers that may send relay requests in one `RATE_WINDOW`. Each takes about 40 bytes.
-const SUMMONERS_MAX: usize = 1024;
+const REQUESTERS_MAX: usize = 1024;
 
-/// The per-peer rate limiter for relay requests (`Summon`).
+/// The per-peer rate limiter for relay requests.
 #[derive(Debug)]
-pub(super) struct SummonLimiter {
+pub(super) struct RelayRequestLimiter {
     since: Instant,
     requests: BTreeMap<PeerId, u16>,
 }
 
-impl SummonLimiter {
+impl RelayRequestLimiter {
     pub(super) const fn new(now: Instant) -> Self {
         Self { since: now, requests: BTreeMap::new() }
     }
@@ -36,12 +36,12 @@ impl SummonLimiter {
         if now.saturating_duration_since(self.since) >= RATE_WINDOW {
             *self = Self::new(now);
         }
-        if self.requests.len() >= SUMMONERS_MAX && !self.requests.contains_key(&peer) {
+        if self.requests.len() >= REQUESTERS_MAX && !self.requests.contains_key(&peer) {
             return false;
         }
         let requests = self.requests.entry(peer).or_default();
         *requests = requests.saturating_add(1);
-        *requests <= SUMMONS_MAX
+        *requests <= REQUESTS_MAX
     }
 }
 
@@ -52,14 +52,14 @@ impl Mesh {
         self.trees.get(track).is_some_and(Tree::is_volunteer)
     }
 
-    /// Handles a relay request (`Summon`): starts relaying `track` for `from`, or returns the reason for refusing.
+    /// Handles a relay request: starts relaying `track` for `from`, or returns the reason for refusing.
     pub(super) fn volunteer(
         &mut self,
         now: Instant,
         from: PeerId,
         track: &TrackName,
         source: Source,
-    ) -> Result<(), Unwilling> {
+    ) -> Result<(), RelayRefusal> {
         let publication = self.table().publication(track, source.epoch, source.origin);
         let key = TrackKey::of(track);
         let published = publication.is_some_and(|publication| publication.is_published())
@@ -68,21 +68,21 @@ impl Mesh {
             && [&self.me, &from].into_iter().all(|peer| self.allows(Right::Subscribe, track, peer));
         let volunteered = self.trees.values().filter(|tree| tree.is_volunteer()).count();
         let refused = if self.leaving.is_some() {
-            Some(Unwilling::Leaving)
+            Some(RelayRefusal::Leaving)
         } else if self.table().live(&from).is_none() {
-            Some(Unwilling::Stranger)
-        } else if !self.summon_limiter.admit(now, from) {
-            Some(Unwilling::TooOften)
+            Some(RelayRefusal::Stranger)
+        } else if !self.relay_request_limiter.admit(now, from) {
+            Some(RelayRefusal::TooOften)
         } else if !allowed {
-            Some(Unwilling::Forbidden)
+            Some(RelayRefusal::Forbidden)
         } else if self.config.relay == RelayPolicy::Never {
-            Some(Unwilling::Never)
+            Some(RelayRefusal::Never)
         } else if self.slots.free() < VOLUNTEER_SLOTS_MIN {
-            Some(Unwilling::Full)
+            Some(RelayRefusal::Full)
         } else if volunteered >= VOLUNTEERED_MAX || self.trees.len() >= TRACKS_MAX {
-            Some(Unwilling::TooManyTracks)
+            Some(RelayRefusal::TooManyTracks)
         } else if !published {
-            Some(Unwilling::NoOrigin)
+            Some(RelayRefusal::NoOrigin)
         } else {
             None
         };

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     Context, DetachReason, Event, MoveReason, Output, RefuseReason, Right, Source, StuckReason,
     config::{OPEN_TIMEOUT, REFUSAL_EXCLUSION},
-    machine::{Tree, sites, volunteer::Summons},
+    machine::{Tree, sites, volunteer::Recruiting},
 };
 
 /// Whether a response matches a pending request.
@@ -206,7 +206,7 @@ impl Tree {
         self.upstream.stuck = None;
         self.upstream.failures = 0;
         self.upstream.timed_out.clear();
-        self.summons = Summons::default();
+        self.recruiting = Recruiting::default();
         self.sites.forget_parent();
         self.pauses.restart(now);
         if goal.is_redirect() {

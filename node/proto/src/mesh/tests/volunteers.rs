@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, RelayPolicy, TrackName};
-use banyan_tree::{Rules, Source, Unwilling};
+use banyan_tree::{RelayRefusal, Rules, Source};
 
 use super::{LIVE, World, track};
 use crate::mesh::{Config, TRACKS_MAX};
@@ -28,7 +28,7 @@ fn publish(world: &mut World, track: &TrackName) -> Source {
 }
 
 /// Node 2, or somebody else, asks node 1.
-fn ask(world: &mut World, from: Option<PeerId>, track: &TrackName, source: Source) -> Result<(), Unwilling> {
+fn ask(world: &mut World, from: Option<PeerId>, track: &TrackName, source: Source) -> Result<(), RelayRefusal> {
     let (now, from) = (world.now, from.unwrap_or(world.order[2]));
     let answer = world.mesh(1).volunteer(now, from, track, source);
     world.collect();
@@ -39,7 +39,7 @@ fn ask(world: &mut World, from: Option<PeerId>, track: &TrackName, source: Sourc
 fn a_member_volunteers_for_a_track_that_is_published() {
     let mut world = world(|_| {});
     let source = publish(&mut world, &track());
-    assert_eq!(ask(&mut world, None, &name(1), source), Err(Unwilling::NoOrigin));
+    assert_eq!(ask(&mut world, None, &name(1), source), Err(RelayRefusal::NoOrigin));
     assert_eq!(ask(&mut world, None, &track(), source), Ok(()));
     world.run(Duration::from_secs(1));
     assert!(world.mesh(1).is_volunteer(&track()));
@@ -57,12 +57,12 @@ fn a_member_volunteers_for_a_track_that_is_published() {
 fn the_unwilling_the_full_and_the_unknown_are_refused_with_a_reason() {
     let mut world = world(|config| config.relay = RelayPolicy::Never);
     let source = publish(&mut world, &track());
-    assert_eq!(ask(&mut world, None, &track(), source), Err(Unwilling::Never));
+    assert_eq!(ask(&mut world, None, &track(), source), Err(RelayRefusal::Never));
     let stranger = Some(PeerId::from_key_bytes([9; 32]));
-    assert_eq!(ask(&mut world, stranger, &track(), source), Err(Unwilling::Stranger));
+    assert_eq!(ask(&mut world, stranger, &track(), source), Err(RelayRefusal::Stranger));
     let mut world = self::world(|config| config.capacity = Some(1));
     let source = publish(&mut world, &track());
-    assert_eq!(ask(&mut world, None, &track(), source), Err(Unwilling::Full));
+    assert_eq!(ask(&mut world, None, &track(), source), Err(RelayRefusal::Full));
 }
 
 #[test]
@@ -71,12 +71,12 @@ fn queries_of_one_peer_are_counted() {
     let source = publish(&mut world, &track());
     let answers: Vec<_> = (0..600).map(|_| ask(&mut world, None, &track(), source)).collect();
     let (judged, dropped) = answers.split_at(512);
-    assert!(judged.iter().all(|answer| *answer == Err(Unwilling::Full)));
-    assert!(dropped.iter().all(|answer| *answer == Err(Unwilling::TooOften)));
+    assert!(judged.iter().all(|answer| *answer == Err(RelayRefusal::Full)));
+    assert!(dropped.iter().all(|answer| *answer == Err(RelayRefusal::TooOften)));
     let other = Some(world.order[0]);
-    assert_eq!(ask(&mut world, other, &track(), source), Err(Unwilling::Full));
+    assert_eq!(ask(&mut world, other, &track(), source), Err(RelayRefusal::Full));
     world.run(Duration::from_secs(61));
-    assert_eq!(ask(&mut world, None, &track(), source), Err(Unwilling::Full));
+    assert_eq!(ask(&mut world, None, &track(), source), Err(RelayRefusal::Full));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn tracks_relayed_for_others_are_bounded_and_make_room_for_the_nodes_own() {
     for (index, source) in sources.iter().enumerate().take(256) {
         assert_eq!(ask(&mut world, None, &name(index), *source), Ok(()), "{index}");
     }
-    assert_eq!(ask(&mut world, None, &name(256), sources[256]), Err(Unwilling::TooManyTracks));
+    assert_eq!(ask(&mut world, None, &name(256), sources[256]), Err(RelayRefusal::TooManyTracks));
     let now = world.now;
     for index in 300..300 + TRACKS_MAX - 200 {
         world.mesh(1).subscribe(now, &name(index)).expect("the node's own come first");
@@ -106,9 +106,9 @@ fn nobody_relays_what_its_rules_forbid() {
     let (me, now) = (world.order[1], world.now);
     let (own, none) = (format!("subscribe={me}"), "publish=none".to_owned());
     for (rights, answer) in [
-        (own, Err(Unwilling::Forbidden)),
-        (none, Err(Unwilling::Forbidden)),
-        ("subscribe=none".to_owned(), Err(Unwilling::Forbidden)),
+        (own, Err(RelayRefusal::Forbidden)),
+        (none, Err(RelayRefusal::Forbidden)),
+        ("subscribe=none".to_owned(), Err(RelayRefusal::Forbidden)),
         ("subscribe=all".to_owned(), Ok(())),
     ] {
         let rules = Rules::new(vec![format!("*: {rights}").parse().expect("a rule")]).expect("one");
