@@ -11,7 +11,7 @@ pub struct Config {
     pub root_slots: u16,
     /// Greatest depth of any node; at most [`PATH_MAX`].
     pub max_depth: u8,
-    /// Interval between the pulses (heartbeats) to the children of a track that is not light (low-rate). It must be above zero.
+    /// Interval between the heartbeats to the children of a track that is not light (low-rate). It must be above zero.
     pub heartbeat: Duration,
     /// Whether to try a second parent in parallel (a *trial*) when the parent delivers nothing.
     /// Off by default, since a tree without objects has nothing to test.

@@ -1,6 +1,6 @@
 //! The bandwidth load of a track, and the fan-out that a node's uplink allows.
 //!
-//! The origin measures the track's rate, and heartbeats (*pulses*) pass it down the tree. Each node decides for itself how many
+//! The origin measures the track's rate, and heartbeats pass it down the tree. Each node decides for itself how many
 //! children fit, by the state of its own connections ([`Input::Fit`](crate::Input::Fit)).
 
 use serde::{Deserialize, Serialize};

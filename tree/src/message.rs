@@ -70,7 +70,8 @@ pub enum Message {
         backups: Vec<PeerId>,
     },
     /// A heartbeat to a child, valid until the next. On a light (low-rate) track it is sent only when its content changes.
-    Pulse {
+    #[serde(rename = "Pulse")]
+    Heartbeat {
         /// Time since the sender last heard of the origin, in milliseconds.
         origin_age_ms: u64,
         /// The track's load, once it is measured.
@@ -200,7 +201,7 @@ impl Message {
             Self::Path { path, backups, .. } => is_valid_path(path, from) && backups.len() <= BACKUPS_MAX,
             Self::Refuse { try_instead, .. } | Self::Shed { try_instead } => try_instead.len() <= TRY_INSTEAD_MAX,
             Self::Join { .. }
-            | Self::Pulse { .. }
+            | Self::Heartbeat { .. }
             | Self::Height { .. }
             | Self::Detach { .. }
             | Self::Redirect { .. }

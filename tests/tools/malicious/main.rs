@@ -408,7 +408,7 @@ impl Member {
         for (child, told) in &mut self.children {
             if now - *told >= 2 * TURN {
                 *told = now;
-                let message = banyan_tree::Message::Pulse { origin_age_ms: 0, load: None };
+                let message = banyan_tree::Message::Heartbeat { origin_age_ms: 0, load: None };
                 let pulse = Control::Tree { track: self.args.track.clone(), message, announcement: None, age_ms: None };
                 if let Some((_, outbox)) = self.links.get(child) {
                     let _ = outbox.try_send(pulse.encode());

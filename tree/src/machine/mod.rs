@@ -61,9 +61,9 @@ pub struct Tree {
     part: Part,
     source: Option<Source>,
     age: Option<OriginAge>,
-    /// Whether the parent's last pulse says that the origin is alive, and is valid until the next pulse.
+    /// Whether the parent's last heartbeat says that the origin is alive, and is valid until the next heartbeat.
     /// If so, `age` is ignored.
-    vouched: bool,
+    has_lease: bool,
     /// The range of objects that the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
     /// Whether the ring has only a part of its newest object. A new parent must then send that object again.
@@ -126,7 +126,7 @@ impl Tree {
             part: Part::Idle,
             source: None,
             age: None,
-            vouched: false,
+            has_lease: false,
             ring: None,
             is_newest_partial: false,
             upstream: Upstream::default(),

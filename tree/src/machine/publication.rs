@@ -9,7 +9,7 @@ use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, cand
 
 impl Tree {
     /// Follows the newest publication whose origin is live and may publish. The current publication is kept while its
-    /// pulses (heartbeats) still arrive, even if the table says that its origin is dead.
+    /// heartbeats still arrive, even if the table says that its origin is dead.
     pub(super) fn follow_source(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(best) =
             candidates::greatest_source(cx.peers, &self.track, |origin| self.may_follow_origin(cx, origin))
@@ -55,7 +55,7 @@ impl Tree {
         self.fit.forget_publication();
         self.ring = None;
         self.age = None;
-        self.vouched = false;
+        self.has_lease = false;
     }
 
     /// Whether there are publications, but the rules forbid all of them.

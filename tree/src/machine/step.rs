@@ -114,7 +114,7 @@ impl Tree {
         self.step_time = now;
         self.crowd.on_timeout(now);
         self.expire_children(now, cx);
-        self.on_pulse_timeout(now);
+        self.on_heartbeat_timeout(now);
         self.on_search_timeout(now, cx);
         self.on_volunteer_timeout(now, cx);
         if self.scan_at.is_some_and(|at| at <= now) {
@@ -131,9 +131,9 @@ impl Tree {
         if self.left {
             return None;
         }
-        // The origin's age comes from the parent's pulses, so it has no deadline without a parent.
+        // The origin's age comes from the parent's heartbeats, so it has no deadline without a parent.
         let stale_at = match self.age {
-            Some(age) if self.state == State::Attached && !self.vouched => Some(age.reaches(ORIGIN_TIMEOUT)),
+            Some(age) if self.state == State::Attached && !self.has_lease => Some(age.reaches(ORIGIN_TIMEOUT)),
             _ => None,
         };
         let own = [
@@ -185,8 +185,8 @@ impl Tree {
                 self.on_refuse(now, cx, from, request, reason, try_instead);
             }
             Message::Path { path, source, backups } => self.on_path(now, cx, from, path, source, backups),
-            Message::Pulse { origin_age_ms, load } => {
-                self.on_pulse(now, cx, from, OriginAge::from_ms(now, origin_age_ms), load)
+            Message::Heartbeat { origin_age_ms, load } => {
+                self.on_heartbeat(now, cx, from, OriginAge::from_ms(now, origin_age_ms), load)
             }
             Message::Height { height, last } => self.children.set_height(&from, height, last),
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
@@ -255,7 +255,7 @@ impl Tree {
         self.send_path_if_changed(cx);
         self.send_height_if_changed(now, cx);
         self.update_lease(now);
-        self.update_pulses(now);
+        self.update_heartbeats(now);
         let state = self.current_state(now);
         if state == State::Stalled && self.state != state {
             self.event(Event::Stuck { reason: StuckReason::OriginSilent });

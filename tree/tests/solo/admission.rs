@@ -166,12 +166,12 @@ fn node_below_the_limit_detaches_and_the_one_at_the_limit_stays() {
 #[test]
 fn detached_and_stale_nodes_accept_nobody() {
     let mut solo = Solo::member(2, 8, Config::default());
-    solo.message(peer(100), Message::Pulse { origin_age_ms: 2_999, load: None });
+    solo.message(peer(100), Message::Heartbeat { origin_age_ms: 2_999, load: None });
     assert!(solo.ask(peer(10), join(1)).is_ok());
-    solo.message(peer(100), Message::Pulse { origin_age_ms: 3_000, load: None });
+    solo.message(peer(100), Message::Heartbeat { origin_age_ms: 3_000, load: None });
     assert_eq!(solo.ask(peer(11), join(2)), Err(RefuseReason::Detached));
     assert_eq!(solo.tree.depth(), None);
-    solo.message(peer(100), Message::Pulse { origin_age_ms: 100, load: None });
+    solo.message(peer(100), Message::Heartbeat { origin_age_ms: 100, load: None });
     assert_eq!(solo.tree.depth(), Some(2));
     assert!(solo.ask(peer(11), join(3)).is_ok());
     // Its fragment's top has lost its parent.
@@ -219,15 +219,15 @@ fn child_that_asks_anew_replaces_its_session_and_late_news_of_the_old_one_do_not
 }
 
 #[test]
-fn a_heavy_track_has_a_pulse_at_every_heartbeat() {
+fn a_heavy_track_has_a_heartbeat_at_every_heartbeat() {
     let mut solo = Solo::origin(2, Config { heartbeat: Duration::from_millis(50), ..Config::default() });
     solo.input(Input::Load(Load { rate: 100_000, ..Load::default() }));
     solo.take(peer(10));
     solo.outputs.clear();
     solo.pass(Duration::from_millis(1_000));
-    let is_pulse = |output: &&Output| matches!(output, Output::Send { message: Message::Pulse { .. }, .. });
-    let pulses = solo.outputs.iter().filter(is_pulse).count();
-    assert!((20..=21).contains(&pulses), "{pulses} pulses");
+    let is_heartbeat = |output: &&Output| matches!(output, Output::Send { message: Message::Heartbeat { .. }, .. });
+    let heartbeats = solo.outputs.iter().filter(is_heartbeat).count();
+    assert!((20..=21).contains(&heartbeats), "{heartbeats} pulses");
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn strangers_cannot_move_this_node() {
     solo.message(peer(66), Message::Detach { ticket: child, reason: DetachReason::Loop });
     solo.message(peer(66), Message::Shed { try_instead: Vec::new() });
     solo.message(peer(66), Message::Height { height: 200, last: None });
-    solo.message(peer(66), Message::Pulse { origin_age_ms: u64::MAX, load: None });
+    solo.message(peer(66), Message::Heartbeat { origin_age_ms: u64::MAX, load: None });
     solo.message(peer(66), accept(1, &[SOURCE.origin, peer(66)], 9));
     let declined = Message::Detach { ticket: 9, reason: DetachReason::Cancelled };
     assert!(solo.sent(peer(66), declined), "its slot is given back");
@@ -349,7 +349,7 @@ fn a_limit_on_children_ends_when_the_parent_tells_of_none() {
     let mut solo = Solo::member(2, 8, Config::default());
     let limited = Load { child_limit: Some(ChildLimit::Everywhere(1)), ..Load::default() };
     for (load, most) in [(Some(limited), 1), (None, u16::MAX)] {
-        solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load });
+        solo.message(peer(100), Message::Heartbeat { origin_age_ms: 0, load });
         assert_eq!(solo.tree.children_max(), most);
     }
 }

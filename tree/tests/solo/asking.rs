@@ -158,16 +158,16 @@ fn a_link_that_comes_up_after_its_timeout_is_used() {
     assert_eq!(solo.all_asked(), dialled);
 }
 
-fn pulse_of(rate: u64) -> Message {
-    Message::Pulse { origin_age_ms: 0, load: Some(Load { rate, ..Load::default() }) }
+fn heartbeat_of(rate: u64) -> Message {
+    Message::Heartbeat { origin_age_ms: 0, load: Some(Load { rate, ..Load::default() }) }
 }
 
 #[test]
 fn an_orphan_learns_the_rate_from_the_silent_parent_that_still_feeds_it() {
     let mut solo = Solo::member(1, 4, Config::default());
     solo.give_up(ORIGIN);
-    solo.message(ORIGIN, pulse_of(250_000));
-    solo.message(peer(10), pulse_of(1));
+    solo.message(ORIGIN, heartbeat_of(250_000));
+    solo.message(peer(10), heartbeat_of(1));
     assert_eq!((solo.tree.parent(), solo.tree.load().rate), (None, 250_000));
 }
 
@@ -177,7 +177,7 @@ fn a_move_up_waits_while_a_track_has_just_become_heavy() {
         let mut solo = Solo::member(4, 4, Config::default());
         solo.row(ORIGIN, Some(0), None, 9);
         (0..10).find(|_| {
-            solo.message(peer(102), pulse_of(rate));
+            solo.message(peer(102), heartbeat_of(rate));
             solo.input(Input::TableChanged);
             solo.pass(ms(999));
             solo.asked(ORIGIN).is_some()
@@ -346,7 +346,7 @@ fn a_shed_node_of_a_heavy_track_takes_a_gap_only_if_the_track_is_live() {
         let parent = solo.tree.parent().expect("attached");
         solo.set_reliable(is_reliable);
         let load = Some(Load { rate: 600_000, uplink: Some(1_000_000), ..Load::default() });
-        solo.message(parent, Message::Pulse { origin_age_ms: 0, load });
+        solo.message(parent, Message::Heartbeat { origin_age_ms: 0, load });
         solo.input(Input::Ring { oldest: 3, next: 17 });
         solo.row(peer(10), Some(1), Some(ORIGIN), 3);
         solo.message(parent, Message::Shed { try_instead: vec![peer(10)] });

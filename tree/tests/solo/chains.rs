@@ -12,7 +12,7 @@ fn load() -> Load {
 /// The child of peer 100.
 fn in_chain() -> Solo {
     let mut solo = Solo::member(2, 8, Config::default());
-    solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load: Some(load()) });
+    solo.message(peer(100), Message::Heartbeat { origin_age_ms: 0, load: Some(load()) });
     solo
 }
 
@@ -81,11 +81,11 @@ fn a_relay_without_an_estimate_follows_the_origin_into_a_chain_at_once() {
         solo.take(peer(21));
         let load = Load { rate: 600_000, uplink: Some(1_000_000), full, ..Load::default() };
         solo.outputs.clear();
-        solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load: Some(load) });
+        solo.message(peer(100), Message::Heartbeat { origin_age_ms: 0, load: Some(load) });
         assert_eq!(solo.tree.staying(), staying);
         let passed = Load { uplink: own_uplink.or(load.uplink), ..load };
         assert!(
-            solo.sent(peer(20), Message::Pulse { origin_age_ms: 0, load: Some(passed) }),
+            solo.sent(peer(20), Message::Heartbeat { origin_age_ms: 0, load: Some(passed) }),
             "no heartbeat is awaited"
         );
     }

@@ -67,7 +67,8 @@ fn message() -> impl Strategy<Value = Message> {
             source,
             backups
         }),
-        (number(), prop::option::of(load())).prop_map(|(origin_age_ms, load)| Message::Pulse { origin_age_ms, load }),
+        (number(), prop::option::of(load()))
+            .prop_map(|(origin_age_ms, load)| Message::Heartbeat { origin_age_ms, load }),
         (height(), prop::option::of(any_peer())).prop_map(|(height, last)| Message::Height { height, last }),
         (number(), detach).prop_map(|(ticket, reason)| Message::Detach { ticket, reason }),
         vec(any_peer(), 0..4).prop_map(|try_instead| Message::Shed { try_instead }),

@@ -241,7 +241,7 @@ impl Solo {
         while self.now < end {
             self.pass(ms(100));
             let parent = self.tree.parent().expect("a parent");
-            self.message(parent, Message::Pulse { origin_age_ms: 0, load: None });
+            self.message(parent, Message::Heartbeat { origin_age_ms: 0, load: None });
         }
     }
 

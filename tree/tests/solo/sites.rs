@@ -112,7 +112,7 @@ fn an_entry_that_lags_moves_below_a_deeper_entry_that_is_ahead() {
     for (need, is_ahead) in [(130, false), (500, true)] {
         let mut solo = Solo::member(1, 5, Config::default());
         let load = Some(Load { rate: 1_000_000, ..Load::default() });
-        solo.message(SOURCE.origin, Message::Pulse { origin_age_ms: 0, load });
+        solo.message(SOURCE.origin, Message::Heartbeat { origin_age_ms: 0, load });
         solo.input(Input::Ring { oldest: 0, next: 100 });
         settle(&mut solo, "north", &[1, 2]);
         settle(&mut solo, "south", &[10, 50]);
@@ -168,7 +168,7 @@ fn behind_a_full_link_a_far_peer_is_tried_only_after_a_long_pause() {
     solo.input(Input::Ring { oldest: 0, next: 7 });
     let load = Some(Load { rate: 100_000, uplink: Some(1_000_000), ..Load::default() });
     let asked_after = (0..200).position(|_| {
-        solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load });
+        solo.message(peer(100), Message::Heartbeat { origin_age_ms: 0, load });
         solo.pass(ms(100));
         solo.asked(peer(2)).is_some()
     });
@@ -227,7 +227,7 @@ fn a_slow_child_changes_places_with_a_shed_one() {
 
 #[test]
 fn a_slow_node_feeds_nobody_until_its_next_parent_can_judge_it() {
-    let pulse = |child_limit| Message::Pulse {
+    let heartbeat = |child_limit| Message::Heartbeat {
         origin_age_ms: 0,
         load: Some(Load { rate: 100_000, child_limit, ..Load::default() }),
     };
@@ -237,10 +237,10 @@ fn a_slow_node_feeds_nobody_until_its_next_parent_can_judge_it() {
         settle(&mut solo, site, &[10, 50]);
         solo.row(SOURCE.origin, Some(0), None, 5);
         solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
-        solo.message(SOURCE.origin, pulse(Some(ChildLimit::Banned)));
+        solo.message(SOURCE.origin, heartbeat(Some(ChildLimit::Banned)));
         solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(10)] });
         solo.accepted_by(peer(10), &[SOURCE.origin, peer(10)], 9);
-        solo.message(peer(10), pulse(None));
+        solo.message(peer(10), heartbeat(None));
         assert_eq!(solo.ask(peer(60), join(1)).is_err(), is_barred, "{site}");
         solo.pass_attached(ms(5_000));
         assert!(solo.ask(peer(61), join(1)).is_ok(), "the new parent has found no fault");

@@ -141,7 +141,7 @@ fn the_further_down_the_later() {
         while solo.all_asked().is_empty() && solo.now - start < ms(10_000) {
             solo.pass(ms(10));
             let parent = solo.tree.parent().expect("a parent");
-            solo.message(parent, banyan_tree::Message::Pulse { origin_age_ms: 0, load: None });
+            solo.message(parent, banyan_tree::Message::Heartbeat { origin_age_ms: 0, load: None });
         }
         waits.push(solo.now - start);
     }

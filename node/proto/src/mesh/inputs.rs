@@ -158,7 +158,7 @@ impl Mesh {
     }
 
     fn on_tree_message(&mut self, now: Instant, from: PeerId, track: TrackName, message: banyan_tree::Message) {
-        if let banyan_tree::Message::Pulse { load, .. } = &message
+        if let banyan_tree::Message::Heartbeat { load, .. } = &message
             && load.is_some_and(|load| !load.is_light())
         {
             self.links.heard_heartbeat(&from);

@@ -193,7 +193,7 @@ impl Tree {
             is_surplus: false,
             is_good_relay: self.may_feed(now, cx, &peer) != Some(false) && !cx.peers.is_unwired(&peer),
             lost: if join.repair { join.lost.or(self.listed_parent(cx, &peer)) } else { join.lost },
-            last_pulse: None,
+            last_heartbeat: None,
         };
         self.children.all.insert(peer, child);
         let message = Message::Accept {
@@ -207,7 +207,7 @@ impl Tree {
         self.send(peer, message);
         if self.shape.is_tight() || self.shape.load.rate > 0 {
             // The child may get join requests as soon as it is fed, and must know by then how many children fit.
-            self.send_pulse(now, peer);
+            self.send_heartbeat(now, peer);
         }
     }
 

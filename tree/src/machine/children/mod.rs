@@ -9,14 +9,14 @@
 //! | [`layout`] | where do the children go that no longer fit? |
 //! | [`chain`] | and where, if only one fits? |
 //! | [`path`] | how do the children learn their root path? |
-//! | [`pulses`] | what are the children told about the origin? |
+//! | [`heartbeats`] | what are the children told about the origin? |
 
 mod admission;
 mod chain;
+mod heartbeats;
 mod hints;
 mod layout;
 mod path;
-mod pulses;
 mod rank;
 mod sessions;
 
@@ -46,8 +46,8 @@ pub(crate) struct Children {
     reported_lost: Option<PeerId>,
     /// Time at which this node last refused an unattached peer for lack of a slot.
     refused_full_at: Option<Instant>,
-    /// Time of the next pulse (heartbeat).
-    next_pulse: Option<Instant>,
+    /// Time of the next heartbeat.
+    next_heartbeat: Option<Instant>,
     /// The publication and the root path that the children were last told.
     told_path: Option<(Source, Vec<PeerId>)>,
 }
@@ -73,8 +73,8 @@ struct Child {
     is_good_relay: bool,
     /// The parent that this child had lost before it joined this node.
     lost: Option<PeerId>,
-    /// The content of the last pulse sent to the child: whether the origin is alive, and the load.
-    last_pulse: Option<(bool, Option<Load>)>,
+    /// The content of the last heartbeat sent to the child: whether the origin is alive, and the load.
+    last_heartbeat: Option<(bool, Option<Load>)>,
 }
 
 /// The stage of a child's session.
@@ -168,9 +168,9 @@ impl Children {
         self.refused_full_at.is_some_and(|at| at >= then)
     }
 
-    /// The time of the next pulse, or at which a reservation or a shed child expires.
+    /// The time of the next heartbeat, or at which a reservation or a shed child expires.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.all.values().filter_map(Child::deadline).chain(self.next_pulse).min()
+        self.all.values().filter_map(Child::deadline).chain(self.next_heartbeat).min()
     }
 
     // --- One child ---------------------------------------------------------------------------

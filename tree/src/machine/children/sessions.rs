@@ -26,7 +26,7 @@ impl Tree {
         {
             self.send_shed(outranked, vec![peer], ShedFor::Newcomer);
         }
-        self.children.next_pulse.get_or_insert(now);
+        self.children.next_heartbeat.get_or_insert(now);
         self.push(Output::Serve { child: peer, ticket });
         self.event(Event::ChildJoined { child: peer });
         if is_surplus {

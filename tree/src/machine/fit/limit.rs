@@ -33,7 +33,7 @@ impl Tree {
         if self.shape.uplink != uplink {
             self.shape.uplink = uplink;
             // The remaining children must know the limit before the shed children ask to join them.
-            self.pulse(now);
+            self.send_heartbeat_round(now);
         }
         self.fit_children(now, cx);
     }

@@ -24,9 +24,9 @@ impl Tree {
             self.postpone_moves(now);
         }
         if before != load {
-            // Send a pulse now: the children must know a new limit before they get join requests, and periodic pulses would
+            // Send a heartbeat now: the children must know a new limit before they get join requests, and periodic heartbeats would
             // spread it by only one level per interval.
-            self.pulse(now);
+            self.send_heartbeat_round(now);
         }
         if self.children_max() != limit_before {
             self.fit_children(now, cx);
@@ -73,7 +73,7 @@ impl Tree {
         if was_slow {
             return;
         }
-        self.pulse(now);
+        self.send_heartbeat_round(now);
         // Shed children are paused until the others have caught up, which a slow child never does. So choose again which stay.
         if self.children.keep_deferred() {
             self.fit_children(now, cx);

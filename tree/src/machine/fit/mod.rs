@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `admitted_max` ([`limit`], [`caution`]) | it counts its room |
 //! | `spur_for`, `steps_aside_for` ([`leaf_preference`]), `is_due_for_rescue` ([`rescue`]) | it is full, and a peer wants to join |
-//! | `load_for`, `on_load` ([`load`]) | it sends or gets a pulse |
+//! | `load_for`, `on_load` ([`load`]) | it sends or gets a heartbeat |
 //! | `can_avoid_gap` ([`rescue`]) | no candidate with room holds the needed object |
 
 mod caution;
@@ -31,7 +31,7 @@ pub(crate) struct Fit {
     slow_links: (u64, bool),
     /// The children whose links are too slow for the track, each with the time until which it may not relay.
     slow_until: BTreeMap<PeerId, Instant>,
-    /// The parent that has last forbidden this node to relay because of its slow link, and the time of that pulse.
+    /// The parent that has last forbidden this node to relay because of its slow link, and the time of that heartbeat.
     banned: Option<(PeerId, Instant)>,
     /// The children that are extra leaves beside a chain.
     spurs: BTreeSet<PeerId>,

@@ -1,4 +1,4 @@
-//! The origin's liveness as a child sees it. Each pulse (heartbeat) is a lease; while it holds, the origin's age (the time since
+//! The origin's liveness as a child sees it. Each heartbeat is a lease; while it holds, the origin's age (the time since
 //! it was last heard of) is zero.
 
 use std::time::{Duration, Instant};
@@ -9,15 +9,15 @@ use crate::{Context, Load, config::ORIGIN_TIMEOUT, machine::Tree, source::Origin
 
 impl Tree {
     pub(crate) fn origin_age_ms(&self, now: Instant) -> u64 {
-        if self.is_origin() || self.vouched {
+        if self.is_origin() || self.has_lease {
             return 0;
         }
         let age = self.age.map_or(Duration::MAX, |age| age.at(now));
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Takes the origin's age and the track's load from a pulse.
-    pub(crate) fn on_pulse(
+    /// Takes the origin's age and the track's load from a heartbeat.
+    pub(crate) fn on_heartbeat(
         &mut self,
         now: Instant,
         cx: &mut Context<'_>,
@@ -39,8 +39,8 @@ impl Tree {
         let fresh = age.at(now) < ORIGIN_TIMEOUT;
         if let Some(parent) = self.upstream.parent_mut(from) {
             parent.fresh = fresh;
-            if self.vouched && !fresh {
-                self.vouched = false;
+            if self.has_lease && !fresh {
+                self.has_lease = false;
                 self.age = Some(age);
             }
             self.age.get_or_insert(age).merge(now, age);
@@ -50,18 +50,18 @@ impl Tree {
         }
     }
 
-    /// Called after every step: keeps the origin's age at zero while the parent's pulse is valid.
+    /// Called after every step: keeps the origin's age at zero while the parent's heartbeat is valid.
     /// The age grows only afterwards.
     pub(crate) fn update_lease(&mut self, now: Instant) {
         let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.fresh);
-        let vouched = leased && self.is_attached();
-        if std::mem::replace(&mut self.vouched, vouched) {
+        let has_lease = leased && self.is_attached();
+        if std::mem::replace(&mut self.has_lease, has_lease) {
             self.age = Some(OriginAge::from_ms(now, 0));
         }
     }
 
-    /// Whether the origin counts as alive: it was heard of recently, or the parent's still valid pulse says that it is.
+    /// Whether the origin counts as alive: it was heard of recently, or the parent's still valid heartbeat says that it is.
     pub(crate) fn is_fresh(&self, now: Instant) -> bool {
-        self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < ORIGIN_TIMEOUT)
+        self.is_origin() || self.has_lease || self.age.is_some_and(|age| age.at(now) < ORIGIN_TIMEOUT)
     }
 }

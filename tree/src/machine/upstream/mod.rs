@@ -66,7 +66,7 @@ pub(crate) struct Parent {
     /// Topmost ancestor first, the parent last.
     pub(crate) path: Vec<PeerId>,
     pub(crate) siblings: Vec<PeerId>,
-    /// Whether the parent's last pulse said that the origin is alive.
+    /// Whether the parent's last heartbeat said that the origin is alive.
     fresh: bool,
     /// Whether the parent's link is silent now.
     silent: bool,

@@ -198,9 +198,9 @@ pub(crate) struct Opening {
     pub(crate) has_delivered: bool,
     /// The peers named in a `Shed` that came before the stream opened.
     pub(crate) shed: Option<Vec<PeerId>>,
-    /// The track's load, if a pulse (heartbeat) reported it before the stream opened.
+    /// The track's load, if a heartbeat reported it before the stream opened.
     pub(crate) load: Option<Load>,
-    /// Whether the candidate's last pulse said that the origin is alive.
+    /// Whether the candidate's last heartbeat said that the origin is alive.
     pub(crate) fresh: bool,
 }
 

@@ -348,7 +348,7 @@ impl Links {
         self.record_sign_of_life(peer, |link| link.hear_data(at, times))
     }
 
-    /// Records a tree's heartbeat (`Pulse`) at the full rate. `peer` is then monitored as the parent of a fast track.
+    /// Records a tree's heartbeat at the full rate. `peer` is then monitored as the parent of a fast track.
     pub(crate) fn heard_heartbeat(&mut self, peer: &PeerId) {
         self.record_sign_of_life(peer, |link| link.set_pace(link.pace.min(PARENT_PING_AFTER / 2)));
     }
