@@ -28,8 +28,8 @@
 //! ([`Message::RelayRequest`]). Such a *volunteer* takes part like any other member ([`Input::Volunteer`]), and leaves when
 //! nobody has needed it for a while.
 //!
-//! # Crowds
-//! In a large mesh (a *crowd*) the table lists few members of a track. A *seeker*, a node that looks for a parent, also knows the
+//! # Large meshes
+//! In a large mesh the table lists few members of a track. A node that looks for a parent also knows the
 //! tree positions of its linked peers, and asks those peers at once. It dials a peer from the table only after a random delay,
 //! which grows with the mesh.
 //!
@@ -66,7 +66,7 @@ pub use io::{Context, Input, Links, Output};
 pub use load::{ChildLimit, LIGHT_BYTES_PER_S, Load, SHARE, SHARE_ALONE, SHARE_OF_TWO};
 pub use machine::{
     CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict,
-    crowd::{DOUBLING, Offers},
+    large_mesh::{DOUBLING, Offers},
     notice_delay,
 };
 pub use message::{BACKUPS_MAX, Message, PATH_MAX, RefuseReason, RelayRefusal, TRY_INSTEAD_MAX};

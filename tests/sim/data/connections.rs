@@ -125,7 +125,7 @@ impl World {
     fn spares(&self, host: u32) -> Option<Vec<u32>> {
         let mesh = self.mesh(host)?;
         let backups =
-            mesh.trees().filter(|(track, _)| !mesh.is_light_in_crowd(track)).flat_map(|(_, tree)| tree.backups());
+            mesh.trees().filter(|(track, _)| !mesh.is_light_in_large_mesh(track)).flat_map(|(_, tree)| tree.backups());
         let linked = backups.filter(|peer| mesh.links().link(peer).is_some());
         Some(linked.take(SPARES_MAX).filter_map(|peer| self.host_of(peer)).collect())
     }

@@ -143,7 +143,8 @@ impl World {
         let tracks: Vec<TrackName> = process.tracks.keys().cloned().collect();
         process.tick_due = None;
         if !tracks.is_empty() {
-            let is_slow = |(track, local): (_, &LocalTrack)| local.is_quiet() || process.mesh.is_slow_in_crowd(track);
+            let is_slow =
+                |(track, local): (_, &LocalTrack)| local.is_quiet() || process.mesh.is_slow_in_large_mesh(track);
             let pause = if costs && process.tracks.iter().all(is_slow) { QUIET_TICK } else { TICK };
             process.tick_due = Some(now + pause);
             self.queue.push(now + pause, Event::Arrive { host, life, arrival: Arrival::Tick });

@@ -51,7 +51,7 @@ impl World {
         let age = self.now - self.track(host, track)?.awaited_since?;
         let line = self.line(host, track)?.clone();
         let await_max = line.lock().await_max();
-        let heard = Duration::from_nanos(HEARD) + self.mesh(host)?.crowd_delay();
+        let heard = Duration::from_nanos(HEARD) + self.mesh(host)?.propagation_delay();
         // A restarted node may not know its mesh yet.
         let is_alone = self.mesh(host)?.table().live_len() <= 1;
         let awaits_mesh = is_alone && self.track(host, track)?.is_resumed && Duration::from_nanos(age) < YOUNG;

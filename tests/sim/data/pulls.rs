@@ -66,7 +66,7 @@ impl World {
         let Opening { track, ticket, epoch, .. } = opening.clone();
         let lives = [self.hosts[host as usize].life, self.hosts[other as usize].life];
         let runs = self.hosts[other as usize].process.is_some();
-        let on_link = self.mesh(host).is_some_and(|mesh| mesh.is_light_in_crowd(&track));
+        let on_link = self.mesh(host).is_some_and(|mesh| mesh.is_light_in_large_mesh(&track));
         let conn = self.conns.add([host, other], lives, Use::Data { track, ticket: ticket.unwrap_or(u64::MAX), epoch });
         let handshake = self.now + 3 * self.net.base_latency(host, other);
         if let Some(conn) = self.conns.get_mut(conn) {

@@ -82,7 +82,8 @@ impl World {
     /// Tells the mesh what was forwarded of a track, if that is due; it reports this to the parent.
     pub(super) fn report_forwarded(&mut self, host: u32, track: TrackName) -> Option<()> {
         let now = self.now;
-        let interval = if self.mesh(host)?.is_light_in_crowd(&track) { 10 * REPORT_INTERVAL } else { REPORT_INTERVAL };
+        let interval =
+            if self.mesh(host)?.is_light_in_large_mesh(&track) { 10 * REPORT_INTERVAL } else { REPORT_INTERVAL };
         let local = self.track(host, &track).filter(|local| now >= local.reported + interval)?;
         local.reported = now;
         let sent: Vec<_> = local.feeds.iter().map(|((child, _), feeding)| (*child, feeding.sent)).collect();

@@ -9,13 +9,13 @@
 //! | [`children`] | the parent's side: the admission, the rank of children, their sessions |
 //!
 //! Each refinement owns its state, and its module documentation lists where the core calls it: [`fit`] (limited uplinks),
-//! [`sites`] and [`crowd`] (large meshes). The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
+//! [`sites`] and [`large_mesh`] (large meshes). The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
 //! of [`Tree`] is called from outside of its folder; all others are not.
 
 mod children;
-pub(crate) mod crowd;
 mod explain;
 mod fit;
+pub(crate) mod large_mesh;
 mod leaving;
 mod progress;
 mod publication;
@@ -32,9 +32,9 @@ use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
     children::Children,
-    crowd::Crowd,
     explain::Recent,
     fit::Fit,
+    large_mesh::LargeMesh,
     shape::Shape,
     sites::Sites,
     upstream::{Upstream, backup::Backups, moves::Moves, withheld::Pauses},
@@ -75,7 +75,7 @@ pub struct Tree {
     progress: progress::Progress,
     pauses: Pauses,
     recruiting: Recruiting,
-    crowd: Crowd,
+    large_mesh: LargeMesh,
     sites: Sites,
     shape: Shape,
     fit: Fit,
@@ -136,7 +136,7 @@ impl Tree {
             progress: progress::Progress::default(),
             pauses: Pauses::new(now),
             recruiting: Recruiting::default(),
-            crowd: Crowd::default(),
+            large_mesh: LargeMesh::default(),
             sites: Sites::default(),
             shape: Shape::default(),
             fit: Fit::new(),

@@ -82,7 +82,7 @@ impl Tree {
             Input::NewestIsPartial => self.is_newest_partial = true,
             Input::ProvenChildren(children) => self.fit.set_proven(children),
             Input::SlowLinks { below, is_own } => self.on_slow_links(now, cx, below, is_own),
-            Input::Demand { askers, links } => self.crowd.set_demand(askers, links),
+            Input::Demand { askers, links } => self.large_mesh.set_demand(askers, links),
             Input::Offer(peer) => self.upstream.exclusions.forget_refusal(&peer),
             Input::Vacate => self.vacate(now, cx),
             Input::StepAside => self.step_aside(now, cx),
@@ -112,7 +112,7 @@ impl Tree {
             return;
         }
         self.step_time = now;
-        self.crowd.on_timeout(now);
+        self.large_mesh.on_timeout(now);
         self.expire_children(now, cx);
         self.on_heartbeat_timeout(now);
         self.on_search_timeout(now, cx);
@@ -146,7 +146,7 @@ impl Tree {
             self.pauses.deadline(),
             self.recruiting.at,
             self.idle_until,
-            self.crowd.deadline(),
+            self.large_mesh.deadline(),
         ];
         own.into_iter().flatten().min()
     }

@@ -108,7 +108,7 @@ impl Core {
             self.note_end(now, &watch.track);
         }
         let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();
-        if round.skip_if_large && self.mesh.is_crowd() {
+        if round.skip_if_large && self.mesh.is_large() {
             self.tally(now, &round, &subjects, &Answers::default());
             let _ = round.reply.send(None);
         } else {

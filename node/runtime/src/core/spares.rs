@@ -87,8 +87,10 @@ impl Core {
         }
         self.spares.next_check = Some(now + SPARES_TICK);
         // A light track in a large mesh needs no spare stream. It opens its stream on the link, which takes one round trip.
-        let dialling =
-            self.mesh.trees().filter(|(track, tree)| !tree.backups().is_empty() && !self.mesh.is_light_in_crowd(track));
+        let dialling = self
+            .mesh
+            .trees()
+            .filter(|(track, tree)| !tree.backups().is_empty() && !self.mesh.is_light_in_large_mesh(track));
         let backups = dialling.flat_map(|(_, tree)| tree.backups());
         let linked = backups.filter(|peer| self.links.contains_key(*peer));
         let wanted = linked.copied().take(SPARES_MAX).collect();

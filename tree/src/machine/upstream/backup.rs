@@ -98,8 +98,8 @@ impl Tree {
     /// Drops unusable backups and refills the list. The grandparent comes first, then peers from the table that are not
     /// below the parent. Siblings are used only if there is no other peer.
     pub(super) fn refresh_backups(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let in_crowd = self.is_in_crowd(cx);
-        if in_crowd && !self.is_fast() {
+        let in_large_mesh = self.is_in_large_mesh(cx);
+        if in_large_mesh && !self.is_fast() {
             return self.backups.clear();
         }
         let mut rng = self.rng.fork();
@@ -108,7 +108,7 @@ impl Tree {
         let siblings = self.upstream.parent().map(|parent| parent.siblings.clone()).unwrap_or_default();
         self.consider_backups(now, cx, &mut choice, &self.backups.list);
         self.consider_backups(now, cx, &mut choice, grandparent.as_slice());
-        if choice.wants_more() && !in_crowd {
+        if choice.wants_more() && !in_large_mesh {
             let sample = self.with_query(now, cx, constraints, |query| candidates::sample(query, 2 * wanted, &mut rng));
             self.consider_backups(now, cx, &mut choice, &sample);
         }
@@ -145,7 +145,7 @@ impl Tree {
         };
         // In a large mesh all nodes would dial the same few peers from the table.
         // So prefer linked peers, and dial one peer only if no linked peer qualifies.
-        if self.is_in_crowd(cx) {
+        if self.is_in_large_mesh(cx) {
             if self.backups.found_none && !self.backups.list.iter().any(|peer| cx.links.linked(peer)) {
                 wanted = wanted.min(1);
             } else {

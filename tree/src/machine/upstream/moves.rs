@@ -162,7 +162,7 @@ impl Tree {
             return self.moves.wake_upkeep_at(self.moves.not_before);
         }
         // In a large mesh, a low-rate track does not justify a new connection at once.
-        let linked_only = self.is_in_crowd(cx) && !self.is_fast();
+        let linked_only = self.is_in_large_mesh(cx) && !self.is_fast();
         if let Some(deepest) = parent_depth_to_gain(depth, MOVE_GAIN, parent_max)
             && self.has_place(now, cx, source, deepest, linked_only)
         {

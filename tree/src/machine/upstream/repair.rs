@@ -61,7 +61,7 @@ impl Tree {
     /// carry one child, the lost parent's place may be the only free one. In a large mesh it may be the only place that this
     /// node knows. With sites, all orphans of a site's entry must ask the same far parent.
     fn grandparent_to_ask(&self, cx: &Context<'_>, lost: &Parent) -> Option<PeerId> {
-        if self.shape.is_tight() || self.is_in_crowd(cx) || self.has_site(cx) { lost.grandparent() } else { None }
+        if self.shape.is_tight() || self.is_in_large_mesh(cx) || self.has_site(cx) { lost.grandparent() } else { None }
     }
 
     /// Drops `peer` as the parent and as the candidate.

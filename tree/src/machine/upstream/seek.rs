@@ -39,7 +39,7 @@ impl Tree {
             goal.ask_first.extend(self.ranked_backups(cx));
         }
         goal.ask_first.truncate(HINTS_MAX);
-        self.crowd.forget_turn();
+        self.large_mesh.reset_dial_delay();
         let Some(search) = self.upstream.search.as_mut() else {
             self.upstream.search = Some(Search::new(now, goal));
             // An answer to an earlier search says nothing about the object that is needed now.
@@ -98,7 +98,7 @@ impl Tree {
     pub(super) fn connect_or_ask(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(goal) = self.upstream.goal() else { return };
         let mut timeout = CONNECT_TIMEOUT;
-        if (self.upstream.is_repair(goal) || self.is_in_crowd(cx)) && !self.has_one_place(goal) {
+        if (self.upstream.is_repair(goal) || self.is_in_large_mesh(cx)) && !self.has_one_place(goal) {
             timeout = timeout.min(REPAIR_CONNECT_TIMEOUT);
         }
         let Some(search) = self.upstream.search.as_mut() else { return };
@@ -107,7 +107,7 @@ impl Tree {
             return self.ask(now, cx, peer);
         }
         search.phase = Phase::Connecting { peer, until: now + timeout };
-        self.crowd.on_dial(now);
+        self.large_mesh.on_dial(now);
         self.push(Output::Connect { peer });
     }
 

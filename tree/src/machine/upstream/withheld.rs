@@ -98,7 +98,7 @@ impl Tree {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);
             self.pauses.usual = pause.max(self.pauses.usual.mul_f64(0.9)).min(USUAL_MAX);
-            if self.crowd.on_objects(now, pause) {
+            if self.large_mesh.on_objects(now, pause) {
                 // In a large mesh only a fast track has backups, so choose them now.
                 self.wake_upkeep(now);
             }

@@ -135,7 +135,7 @@ impl Search {
             }
             let is_linked = mesh.links.link(&peer).is_some();
             let is_in_reach = if is_member {
-                is_linked || circle == Circle::Wider || is_origin && !mesh.is_crowd()
+                is_linked || circle == Circle::Wider || is_origin && !mesh.is_large()
             } else {
                 is_linked && seeks_past
             };

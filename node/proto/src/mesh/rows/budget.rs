@@ -129,7 +129,7 @@ const fn has_room(entry: &TrackEntry) -> bool {
 impl Mesh {
     /// Whether the mesh is so large that rows are sparse even if each node follows a single track.
     #[must_use]
-    pub fn is_crowd(&self) -> bool {
+    pub fn is_large(&self) -> bool {
         self.table().sparse_len() > 0 && self.table().live_len() > ENTRIES_MAX
     }
 
@@ -283,20 +283,20 @@ impl Mesh {
     /// Whether the mesh is large (the row omits most followed tracks) and `track` is known to need under 16 kB/s per child.
     /// A connection for each tree edge or a report each second would then cost more than the track itself.
     #[must_use]
-    pub fn is_light_in_crowd(&self, track: &TrackName) -> bool {
+    pub fn is_light_in_large_mesh(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| tree.load().is_light())
     }
 
     /// Whether the mesh is large (the row omits most followed tracks) and nothing on `track` needs attention within 200 ms.
     #[must_use]
-    pub fn is_slow_in_crowd(&self, track: &TrackName) -> bool {
+    pub fn is_slow_in_large_mesh(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
     }
 
     /// The time that news of a publication needs to reach all subscribers of a large mesh. Until then, a subscriber may be
     /// unknown to the origin and to every linked peer.
     #[must_use]
-    pub fn crowd_delay(&self) -> Duration {
+    pub fn propagation_delay(&self) -> Duration {
         let table = self.table();
         let peers = if table.sparse_len() > 0 { table.live_len() } else { 0 };
         DOUBLING.mul_f64((peers as f64 / ADVERTISED_SLOTS as f64).max(1.0).log2())

@@ -139,7 +139,7 @@ impl Mesh {
         }
         // In a large mesh, delay dialling the origin at random. Most nodes learn of the origin from a linked peer first.
         let turn = DOUBLING.mul_f64(-(1.0 - self.rng.f64()).log2());
-        let dial_at = now + self.crowd_delay().saturating_sub(turn);
+        let dial_at = now + self.propagation_delay().saturating_sub(turn);
         let rows: Vec<&Row> = table.iter_live().filter(|row| row.peer != self.me && row.has_digest()).collect();
         let mut dialled: BTreeMap<PeerId, TrackName> = BTreeMap::new();
         let mut next: Option<Instant> = None;

@@ -240,9 +240,9 @@ fn a_node_takes_part_in_a_bounded_number_of_censuses() {
 
 #[test]
 fn a_publication_expects_a_child_if_a_subscriber_waits_or_rows_are_sparse() {
-    for (nodes, is_crowd) in [(4, false), (ENTRIES_MAX + 4, true)] {
+    for (nodes, is_large) in [(4, false), (ENTRIES_MAX + 4, true)] {
         let mut world = formed(1, nodes);
-        assert_eq!((world.mesh(0).is_crowd(), world.mesh(0).may_be_awaited(&track(), 1)), (is_crowd, is_crowd));
+        assert_eq!((world.mesh(0).is_large(), world.mesh(0).may_be_awaited(&track(), 1)), (is_large, is_large));
         world.follow(1..2);
         world.run(SECOND);
         assert!(world.mesh(0).may_be_awaited(&track(), 1));

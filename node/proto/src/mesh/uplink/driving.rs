@@ -256,9 +256,9 @@ impl Mesh {
         let Some(tree) = self.trees.get(track).filter(|tree| tree.state() == State::Origin) else { return };
         let Some(source) = tree.source() else { return };
         let age = self.age_of(now, track, source).unwrap_or(Duration::MAX);
-        // Sparse rows do not show which subscribers wait. News of the publication spreads in one `crowd_delay`, and the joins
+        // Sparse rows do not show which subscribers wait. News of the publication spreads in one `propagation_delay`, and the joins
         // take two more.
-        let are_coming = age < YOUNG && (age < 3 * self.crowd_delay() || self.is_awaited(track, source.epoch));
+        let are_coming = age < YOUNG && (age < 3 * self.propagation_delay() || self.is_awaited(track, source.epoch));
         let members = Members { are_listed: self.is_roll_answered(now, track), are_coming };
         if let Some(load) = self.step_uplink(now, |uplink, cx| uplink.load_of(now, cx, cx.trees.get(track)?, members)) {
             self.tree_input(now, track, Input::Load(load));

@@ -94,7 +94,7 @@ impl Core {
                 rest.end_soon(now);
             }
             most = most.max(need);
-            all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_crowd(&track);
+            all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_large_mesh(&track);
             // A heavy track never counts as idle: even during a pause its traffic is sampled.
             let is_light = self.mesh.tree(&track).is_none_or(|tree| tree.load().is_light());
             let may_rest = need == Urgency::Quiet && is_light && !self.mesh.lacks_places(&track);
@@ -179,7 +179,7 @@ impl Core {
                 let resumed_for = local.resumed.map(|at| now.saturating_duration_since(at));
                 let awaited = match resumed_for.or(age) {
                     Some(age) if age < state.await_max() => {
-                        age < GOSSIP_DELAY + self.mesh.crowd_delay()
+                        age < GOSSIP_DELAY + self.mesh.propagation_delay()
                             || resumed_for.is_some() && age < YOUNG && self.mesh.table().live_len() <= 1
                             || state.awaits_first_ack()
                             || self.mesh.is_awaited(track, line.epoch)
@@ -251,7 +251,7 @@ impl Core {
         }
         match quiet {
             true => Urgency::Quiet,
-            false if !is_urgent && self.mesh.is_slow_in_crowd(track) => Urgency::Slow,
+            false if !is_urgent && self.mesh.is_slow_in_large_mesh(track) => Urgency::Slow,
             false => Urgency::Soon,
         }
     }
@@ -271,7 +271,7 @@ impl Core {
     }
 
     fn report_forwarded(&mut self, now: Instant, track: &TrackName) {
-        let interval = if self.mesh.is_light_in_crowd(track) { REPORT_INTERVAL_LIGHT } else { REPORT_INTERVAL };
+        let interval = if self.mesh.is_light_in_large_mesh(track) { REPORT_INTERVAL_LIGHT } else { REPORT_INTERVAL };
         let due = |local: &&mut LocalTrack| now.saturating_duration_since(local.reported) >= interval;
         if let Some(local) = self.tracks.get_mut(track).filter(due) {
             local.reported = now;

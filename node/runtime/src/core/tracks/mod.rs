@@ -408,7 +408,8 @@ impl Core {
     pub(super) fn may_republish(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };
-        let is_heard = local.shared.lock().epochs.age(Instant::now()).is_none_or(|age| age >= self.mesh.crowd_delay());
+        let is_heard =
+            local.shared.lock().epochs.age(Instant::now()).is_none_or(|age| age >= self.mesh.propagation_delay());
         local.ended.is_some_and(|at| at.elapsed() >= REPUBLISH_WAIT_MAX)
             || !self.mesh.is_awaited(track, line.epoch) && is_heard && line.lock().is_read()
     }

@@ -119,7 +119,7 @@ impl Core {
         state.epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
         state.epochs.set_skips_beginning(skips_beginning);
         drop(state);
-        let on_link = self.mesh.is_light_in_crowd(&track);
+        let on_link = self.mesh.is_light_in_large_mesh(&track);
         self.spawn_pull(&track, (parent, ticket), publication, on_link);
     }
 

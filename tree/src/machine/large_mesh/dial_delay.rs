@@ -1,4 +1,4 @@
-//! The random delay before a searching node (*seeker*) may dial, called its *turn*. Until then it asks only linked peers.
+//! The random delay before a node that looks for a parent may dial. Until then it asks only linked peers.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const LEVEL_WAIT: Duration = Duration::from_millis(80);
 const DENSE_DEMAND: f64 = 0.5;
 /// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
-/// A newcomer whose dial has taken this long, and ended in a refusal, waits about [`DIAL_PAUSE`] for its next turn. Dials are
+/// A newcomer whose dial has taken this long, and ended in a refusal, waits about [`DIAL_PAUSE`] before its next dial. Dials are
 /// slow where many handshakes share a link or a processor, and more of them only delay the tree's growth.
 const SLOW_DIAL: Duration = Duration::from_millis(30);
 const DIAL_PAUSE: Duration = Duration::from_millis(750);
@@ -25,7 +25,7 @@ const DIAL_PAUSE: Duration = Duration::from_millis(750);
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
 
 impl Tree {
-    /// Limits the search to linked peers, if its turn to dial has not come yet.
+    /// Limits the search to linked peers, if it may not dial yet.
     pub(crate) fn narrow_to_links(&mut self, now: Instant, cx: &Context<'_>, scope: &mut Scope<'_>) {
         let Some(search) = self.upstream.search() else { return };
         let is_optional = !search.goal.must_move;
@@ -35,38 +35,38 @@ impl Tree {
             return;
         }
         let is_newcomer = !is_optional && !is_repair;
-        if let Some(dialled_at) = self.crowd.dialled_at.take()
+        if let Some(dialled_at) = self.large_mesh.dialled_at.take()
             && is_newcomer
             && now >= dialled_at + SLOW_DIAL
             && search.last_failure != Some(StuckReason::Unreachable)
         {
-            self.crowd.turn = Some(now + DIAL_PAUSE.mul_f64(0.5 + self.rng.f64()));
+            self.large_mesh.dial_at = Some(now + DIAL_PAUSE.mul_f64(0.5 + self.rng.f64()));
         }
         let waited = now.saturating_duration_since(search.started);
         // For an optional move, assume full demand: all nodes may want the same better place, and no requests reveal that.
-        let demand = if is_optional { 1.0 } else { self.crowd.demand };
-        let mut turn = match self.crowd.turn {
-            Some(turn) => turn,
-            None if !self.is_in_crowd(cx) => return,
+        let demand = if is_optional { 1.0 } else { self.large_mesh.demand };
+        let mut dial_at = match self.large_mesh.dial_at {
+            Some(dial_at) => dial_at,
+            None if !self.is_in_large_mesh(cx) => return,
             None if is_repair => now + self.draw_wait(cx, demand, is_optional) + OFFERS_WAIT,
             None => now + self.draw_wait(cx, demand, is_optional),
         };
         let allowed = waited.div_duration_f64(DIALS_DOUBLING).floor().exp2();
-        if turn <= now && demand >= DENSE_DEMAND && f64::from(cx.links.recent_dials(now)) >= allowed {
-            turn = now + DOUBLING.mul_f64(0.5 + self.rng.f64());
+        if dial_at <= now && demand >= DENSE_DEMAND && f64::from(cx.links.recent_dials(now)) >= allowed {
+            dial_at = now + DOUBLING.mul_f64(0.5 + self.rng.f64());
         }
-        self.crowd.turn = Some(turn);
-        if turn <= now {
+        self.large_mesh.dial_at = Some(dial_at);
+        if dial_at <= now {
             return;
         }
         scope.linked_only = true;
-        scope.widens_at = Some(turn.min(now + LEVEL_WAIT));
+        scope.widens_at = Some(dial_at.min(now + LEVEL_WAIT));
         if is_newcomer {
             scope.deepest = (waited.div_duration_f64(LEVEL_WAIT) as u8).saturating_add(1);
         }
     }
 
-    /// Draws the time until this seeker's turn, assuming that the fraction `demand` of all nodes is searching too.
+    /// Draws the time until this node may dial, assuming that the fraction `demand` of all nodes is searching too.
     fn draw_wait(&mut self, cx: &Context<'_>, demand: f64, is_optional: bool) -> Duration {
         let rank = self.rng.f64() * demand * cx.peers.live_len() as f64;
         let mut wait = DOUBLING.mul_f64((rank / f64::from(self.listed_free_slots(cx))).max(1.0).log2());

@@ -35,11 +35,11 @@ impl Tree {
     /// Whether the track is so busy that a pause of a few hundred milliseconds would be noticed.
     #[must_use]
     pub fn is_fast(&self) -> bool {
-        self.crowd.fast_until.is_some() || !self.shape.is_light()
+        self.large_mesh.fast_until.is_some() || !self.shape.is_light()
     }
 
     /// Whether this node's row is sparse. If so, the rows of the other members usually are too.
-    pub(crate) fn is_in_crowd(&self, cx: &Context<'_>) -> bool {
+    pub(crate) fn is_in_large_mesh(&self, cx: &Context<'_>) -> bool {
         cx.peers.is_sparse(&self.me)
     }
 }

@@ -1,12 +1,12 @@
-//! Parent search with randomised dial delays, for a *crowd*: a mesh so large that the table shows only a track's origin and a few
+//! Parent search with randomised dial delays, for a mesh so large that the table shows only a track's origin and a few
 //! relays.
 //!
-//! A *seeker* (a node that looks for a parent) also knows the tree positions of its linked peers, which report them on request
+//! A seeker also knows the tree positions of its linked peers, which report them on request
 //! ([`Offers`]). Asking a linked peer costs nothing, so a publication spreads over the existing links. The peers in the table are
 //! the same for all seekers, and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in
 //! multicast feedback suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number
-//! doubles after each [`DOUBLING`]. Most seekers have a parent before their turn comes. In a mesh of any size, a newcomer whose
-//! slow dial was refused waits for a new turn.
+//! doubles after each [`DOUBLING`]. Most seekers have a parent before their delay ends. In a mesh of any size, a newcomer whose
+//! slow dial was refused waits again.
 //!
 //! Two rules keep the tree flat and the connections few. First, a waiting seeker accepts a deep offer only after a while,
 //! so the tree grows level by level. Second, a node dials for one track at a time if its neighbours want the same tracks.
@@ -14,11 +14,11 @@
 //!
 //! | the core calls | when |
 //! |---|---|
-//! | `narrow_to_links` ([`turn`]) | a search picks its next candidate |
-//! | `is_in_crowd`, `is_fast` ([`offers`]) | it decides whether a dial is worth its cost: for a backup, a move, or a repair |
+//! | `narrow_to_links` ([`dial_delay`]) | a search picks its next candidate |
+//! | `is_in_large_mesh`, `is_fast` ([`offers`]) | it decides whether a dial is worth its cost: for a backup, a move, or a repair |
 
+mod dial_delay;
 mod offers;
-mod turn;
 
 use std::time::{Duration, Instant};
 
@@ -43,19 +43,19 @@ pub enum Offers {
 
 /// How many peers want the track, and whether its objects arrive in quick succession.
 #[derive(Debug, Default)]
-pub(crate) struct Crowd {
+pub(crate) struct LargeMesh {
     /// Share of the linked peers that ask about the track.
     demand: f64,
     streak: u8,
     /// Until when the track counts as fast.
     fast_until: Option<Instant>,
     /// The earliest time at which the running search may dial; drawn at random.
-    turn: Option<Instant>,
+    dial_at: Option<Instant>,
     /// When the running search began its last dial, until it looks for the next candidate.
     dialled_at: Option<Instant>,
 }
 
-impl Crowd {
+impl LargeMesh {
     /// Records that `askers` of the `links` linked peers ask about the track. The ratio estimates how many nodes want it.
     pub(crate) fn set_demand(&mut self, askers: usize, links: usize) {
         // Add half a peer to both counts: a few links without demand prove little about a large mesh.
@@ -71,8 +71,8 @@ impl Crowd {
     }
 
     /// Resets the dial delay. Called when a search begins, or gets another goal.
-    pub(crate) const fn forget_turn(&mut self) {
-        self.turn = None;
+    pub(crate) const fn reset_dial_delay(&mut self) {
+        self.dial_at = None;
         self.dialled_at = None;
     }
 
