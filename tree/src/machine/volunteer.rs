@@ -1,8 +1,8 @@
 //! Volunteers: nodes that relay a track which they do not follow, for as long as other nodes need them.
 //!
-//! The seeker (a node that looks for a parent): when all subscribers' slots are taken, it recruits one peer with
+//! The node that looks for a parent: when all subscribers' slots are taken, it recruits one peer with
 //! spare slots, and after a while another. It draws two random peers and asks the one with more slots (the power of two choices).
-//! Each seeker first waits for a random time, and a volunteer's row soon shows its free slots. So even many seekers recruit only
+//! Each joining node first waits for a random time, and a volunteer's row soon shows its free slots. So even many joining nodes recruit only
 //! a few volunteers.
 //!
 //! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
@@ -39,7 +39,7 @@ pub(super) struct Recruiting {
 }
 
 impl Tree {
-    // --- The seeker --------------------------------------------------------------------------
+    // --- The joining node --------------------------------------------------------------------
 
     /// Schedules a request for a volunteer if the search failed because every slot is taken.
     pub(super) fn want_volunteer(&mut self, now: Instant, reason: StuckReason) {
@@ -50,7 +50,7 @@ impl Tree {
         }
     }
 
-    /// The backoff with jitter, so that seekers do not ask together.
+    /// The backoff with jitter, so that joining nodes do not ask together.
     fn relay_request_delay(&mut self, count: u32) -> Duration {
         let full = backoff(RELAY_REQUEST_BACKOFF, count);
         full / 4 + full.mul_f64(self.rng.f64()) * 3 / 4

@@ -1,4 +1,4 @@
-//! The alternative parents that a node suggests: to a *seeker* (a peer that it refuses or sheds), and as backups to a child.
+//! The alternative parents that a node suggests: to a peer that it refuses or sends away, and as backups to a child.
 
 use std::time::Instant;
 
@@ -10,29 +10,29 @@ use crate::{Context, config::BACKUPS_WANTED, machine::Tree, message::TRY_INSTEAD
 /// The sort key of a child as a suggestion. The least is named first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Suggestion {
-    /// 0 if the child is in the seeker's site, 1 if it is in this node's, else 2.
+    /// 0 if the child is in the joining node's site, 1 if it is in this node's, else 2.
     site_crossings: u8,
     is_poor_relay: bool,
     is_full: bool,
     is_unmeasured: bool,
     is_only_reserved: bool,
-    /// A random tie-breaker, which spreads the seekers over equally good children.
+    /// A random tie-breaker, which spreads the joining nodes over equally good children.
     lot: u32,
     peer: PeerId,
 }
 
 impl Tree {
-    /// Other peers that `seeker` may ask: this node's children, those with free slots first.
+    /// Other peers that `joiner` may ask: this node's children, those with free slots first.
     /// If this node is leaving, it suggests its parent and its backups instead.
-    pub(super) fn try_instead(&mut self, now: Instant, cx: &Context<'_>, seeker: PeerId) -> Vec<PeerId> {
+    pub(super) fn try_instead(&mut self, now: Instant, cx: &Context<'_>, joiner: PeerId) -> Vec<PeerId> {
         let mut named = if self.leaving.is_some() {
             self.parent().into_iter().chain(self.backups().iter().copied()).collect()
         } else if self.children.staying() > self.admitted_max() {
             self.children_to_keep(now, cx)
         } else {
-            self.places_below(now, cx, seeker)
+            self.places_below(now, cx, joiner)
         };
-        named.retain(|peer| *peer != seeker);
+        named.retain(|peer| *peer != joiner);
         named.truncate(TRY_INSTEAD_MAX);
         named
     }
@@ -45,23 +45,23 @@ impl Tree {
         kept
     }
 
-    /// The nodes below this one that are most likely to take `seeker`, the best first.
-    fn places_below(&mut self, now: Instant, cx: &Context<'_>, seeker: PeerId) -> Vec<PeerId> {
+    /// The nodes below this one that are most likely to take `joiner`, the best first.
+    fn places_below(&mut self, now: Instant, cx: &Context<'_>, joiner: PeerId) -> Vec<PeerId> {
         let mut suggestions = Vec::new();
         for (peer, child) in &self.children.all {
-            if *peer != seeker && child.stays() {
+            if *peer != joiner && child.stays() {
                 let lot = self.rng.u32(..);
-                suggestions.push(self.suggestion(cx, seeker, *peer, child, lot));
+                suggestions.push(self.suggestion(cx, joiner, *peer, child, lot));
             }
         }
         sort::ascending(&mut suggestions);
-        let last = self.end_of_chain(now, cx, seeker);
+        let last = self.end_of_chain(now, cx, joiner);
         let children = suggestions.into_iter().map(|child| child.peer).filter(|peer| Some(*peer) != last);
         last.into_iter().chain(children).collect()
     }
 
-    fn suggestion(&self, cx: &Context<'_>, seeker: PeerId, peer: PeerId, child: &Child, lot: u32) -> Suggestion {
-        let site_crossings = match (cx.peers.is_far(&seeker, &peer), cx.peers.is_far(&self.me, &peer)) {
+    fn suggestion(&self, cx: &Context<'_>, joiner: PeerId, peer: PeerId, child: &Child, lot: u32) -> Suggestion {
+        let site_crossings = match (cx.peers.is_far(&joiner, &peer), cx.peers.is_far(&self.me, &peer)) {
             (false, _) => 0,
             (true, false) => 1,
             (true, true) => 2,
@@ -78,14 +78,14 @@ impl Tree {
         }
     }
 
-    /// The last node of a chain, which is suggested directly. Otherwise each node would send the seeker to the next.
-    fn end_of_chain(&self, now: Instant, cx: &Context<'_>, seeker: PeerId) -> Option<PeerId> {
+    /// The last node of a chain, which is suggested directly. Otherwise each node would send the joining node to the next.
+    fn end_of_chain(&self, now: Instant, cx: &Context<'_>, joiner: PeerId) -> Option<PeerId> {
         if self.admitted_max() != 1 {
             return None;
         }
         let last = self.tail(now, cx)?;
-        // A seeker from this site belongs in this site's part of the chain.
-        if cx.peers.is_near(&self.me, &seeker) && cx.peers.is_far(&self.me, &last) {
+        // A joining node from this site belongs in this site's part of the chain.
+        if cx.peers.is_near(&self.me, &joiner) && cx.peers.is_far(&self.me, &last) {
             return None;
         }
         Some(last)

@@ -62,7 +62,7 @@ struct Places {
 }
 
 impl Places {
-    /// Adds the free places of `child` at `level`. Also adds the places at its children, to which `child` redirects seekers.
+    /// Adds the free places of `child` at `level`. Also adds the places at its children, to which `child` redirects joining nodes.
     fn add(&mut self, level: usize, child: &Ranked) {
         let below = child.fed.min(child.fits).saturating_mul(child.fits);
         for (level, room) in [(level, child.fits.saturating_sub(child.fed)), (level + 1, below)] {

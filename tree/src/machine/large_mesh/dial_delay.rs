@@ -8,9 +8,9 @@ use crate::{
     machine::{Tree, upstream::search::Scope},
 };
 
-/// The (minimum, maximum) number of seekers that dial without delay. A slow host takes 15 ms for a handshake.
+/// The (minimum, maximum) number of joining nodes that dial without delay. A slow host takes 15 ms for a handshake.
 const FIRST_DIALS: (u16, u16) = (4, 16);
-/// A seeker that may not dial yet first accepts parents down to depth 1. The limit grows by one level at this interval.
+/// A joining node that may not dial yet first accepts parents down to depth 1. The limit grows by one level at this interval.
 const LEVEL_WAIT: Duration = Duration::from_millis(80);
 /// A track is in dense demand if at least this share of the linked peers want it. One of those peers will probably have
 /// the track soon.

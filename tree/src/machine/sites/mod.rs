@@ -1,12 +1,12 @@
 //! Locality-aware trees: one copy of a track enters each site. A member with a parent in another site is its site's *entry*. A
-//! peer is *near* if it is in the same site, and *far* if it is in another. A *seeker* is a node that looks for a parent.
+//! peer is *near* if it is in the same site, and *far* if it is in another.
 //!
-//! - A seeker asks the members of its own site while any of them can feed it. After a timeout it also asks other sites, so
+//! - A joining node asks the members of its own site while any of them can feed it. After a timeout it also asks other sites, so
 //!   it is still fed if its site is full or wrongly named.
-//! - A parent that already has a child in the seeker's site refers the seeker to that child. So simultaneous seekers share
+//! - A parent that already has a child in the joining node's site refers the joining node to that child. So simultaneous joining nodes share
 //!   one entry.
 //! - If a site has several entries, the shallowest stays, and the others move below it.
-//! - A full parent without a child in its own site replaces a far child with a near seeker. Otherwise far children could
+//! - A full parent without a child in its own site replaces a far child with a near joining node. Otherwise far children could
 //!   take every slot.
 //!
 //! None of these rules applies in a mesh of one site, or to a node that is alone in its site.
@@ -15,16 +15,16 @@
 //!
 //! | the core calls | when |
 //! |---|---|
-//! | `narrow_to_site`, `nearest_first`, `full_peer_in_site`, `referral_in` ([`seeker`]) | a search picks its next candidate, or is refused |
+//! | `narrow_to_site`, `nearest_first`, `full_peer_in_site`, `referral_in` ([`child`]) | a search picks its next candidate, or is refused |
 //! | `referral_for`, `belongs_below` ([`parent`]) | a peer wants to join |
 //! | `merge_entries`, `yield_entry_to` ([`entries`]), `let_earlier_site_pass` ([`redirect`]) | the table has changed, or a near peer is far ahead |
 //! | `on_narrow_path`, `on_redirect` ([`redirect`]) | a link between sites is full |
 
+mod child;
 mod entries;
 mod order;
 mod parent;
 mod redirect;
-mod seeker;
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +33,7 @@ use std::{
 
 use banyan_gossip::{PeerId, table::PeerTable};
 
-/// How long a seeker that is not an orphan searches only in its own site.
+/// How long a joining node that is not an orphan searches only in its own site.
 const IN_SITE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between requests to a near peer that is not attached yet.
 pub(crate) const RETRY: Duration = Duration::from_millis(25);
