@@ -197,8 +197,8 @@ pub enum Input {
     Vacate,
     /// Send this node's only child to the parent, if this node prefers to be a leaf.
     StepAside,
-    /// End one *spur* (an extra leaf beside a chain) that no longer fits. The uplink estimates behind it may have been wrong.
-    ReviewSpurs,
+    /// End one extra leaf beside a chain that no longer fits. The uplink estimates behind it may have been wrong.
+    ReviewExtraLeaves,
     /// New access rules. The tree drops children that may not follow the track, and leaves an origin that may not publish it.
     Rules(Arc<Rules>),
     /// The node shuts down. The tree sends its children to other parents, then emits [`Output::Left`].

@@ -86,7 +86,7 @@ impl Tree {
             Input::Offer(peer) => self.upstream.exclusions.forget_refusal(&peer),
             Input::Vacate => self.vacate(now, cx),
             Input::StepAside => self.step_aside(now, cx),
-            Input::ReviewSpurs => self.review_spurs(now, cx),
+            Input::ReviewExtraLeaves => self.review_extra_leaves(now, cx),
             Input::Rules(rules) => self.on_rules(now, cx, rules),
         }
         self.settle(now, cx);

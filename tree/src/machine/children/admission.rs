@@ -28,8 +28,8 @@ enum Admission {
 /// The reason for one child more than the limit allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extra {
-    /// This peer, the newcomer or a child, becomes a *spur*: an extra leaf beside a chain.
-    Spur(PeerId),
+    /// This peer, the newcomer or a child, becomes an extra leaf beside a chain.
+    Leaf(PeerId),
     /// The peer is an orphan that would otherwise lose objects.
     Rescue,
 }
@@ -62,8 +62,8 @@ impl Tree {
         if has_slot && self.cap_free_slots(self.slots_open_to(cx, join)) > 0 {
             return Admission::Accept;
         }
-        if has_slot && let Some(spur) = self.spur_for(cx, join.peer) {
-            return Admission::Extra(Extra::Spur(spur));
+        if has_slot && let Some(extra_leaf) = self.extra_leaf_for(cx, join.peer) {
+            return Admission::Extra(Extra::Leaf(extra_leaf));
         }
         if let Some(child) = self.outranked_child(now, cx, join) {
             return Admission::Replace(child);
@@ -232,7 +232,7 @@ impl Tree {
     fn accept_extra(&mut self, now: Instant, cx: &mut Context<'_>, join: &Join, reason: Extra) {
         self.accept(now, cx, join);
         match reason {
-            Extra::Spur(spur) => self.fit.add_spur(spur),
+            Extra::Leaf(extra_leaf) => self.fit.add_extra_leaf(extra_leaf),
             Extra::Rescue => {
                 self.children.all.entry(join.peer).and_modify(|child| child.is_surplus = true);
             }

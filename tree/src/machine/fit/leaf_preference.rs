@@ -1,6 +1,6 @@
 //! Takes a node that [prefers to be a leaf](banyan_gossip::Row::prefers_leaf) out of a chain.
 //!
-//! The node sends its child to its parent. A parent with a fast uplink then feeds both, and the node is a *spur*: an extra leaf
+//! The node sends its child to its parent. A parent with a fast uplink then feeds both, and the node is an extra leaf
 //! beside the chain. Any other parent sends the node down the chain, to a faster uplink or to the end.
 //!
 //! ```text
@@ -41,50 +41,53 @@ impl Tree {
             return None;
         }
         let fed_by_parent = self.listed(cx, parent).map_or(1, |entry| entry.children);
-        if self.may_be_spur(cx, &self.me, parent, fed_by_parent) || !is_beyond_site(cx.peers, &self.me, &child) {
+        if self.may_be_extra_leaf(cx, &self.me, parent, fed_by_parent) || !is_beyond_site(cx.peers, &self.me, &child) {
             return Some(child);
         }
         None
     }
 
-    /// Whether `parent`, which has `children` children, can feed one more if `spur` is among them. The spur's link limits the
+    /// Whether `parent`, which has `children` children, can feed one more if `extra_leaf` is among them. The extra leaf's link limits the
     /// rate of the track, so the parent's uplink must carry that rate for each child.
-    fn may_be_spur(&self, cx: &Context<'_>, spur: &PeerId, parent: &PeerId, children: u16) -> bool {
-        let Some(each) = cx.peers.live(spur).and_then(|row| row.uplink) else { return false };
+    fn may_be_extra_leaf(&self, cx: &Context<'_>, extra_leaf: &PeerId, parent: &PeerId, children: u16) -> bool {
+        let Some(each) = cx.peers.live(extra_leaf).and_then(|row| row.uplink) else { return false };
         let Some(all) = cx.peers.live(parent).and_then(|row| row.uplink) else { return false };
-        self.shape.load.is_unpaced_chain() && all / (u64::from(children) + 1) >= each && !cx.peers.is_far(spur, parent)
+        self.shape.load.is_unpaced_chain()
+            && all / (u64::from(children) + 1) >= each
+            && !cx.peers.is_far(extra_leaf, parent)
     }
 
     // --- Its parent --------------------------------------------------------------------------
 
-    /// Ends one spur that no longer fits.
-    pub(crate) fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) {
+    /// Ends one extra leaf that no longer fits.
+    pub(crate) fn review_extra_leaves(&mut self, now: Instant, cx: &mut Context<'_>) {
         let others = self.children.staying().saturating_sub(1);
-        let void = self.staying_spurs().find(|spur| !self.may_be_spur(cx, spur, &self.me, others));
-        let Some(spur) = void else { return };
-        self.fit.remove_spur(&spur);
+        let void =
+            self.staying_extra_leaves().find(|extra_leaf| !self.may_be_extra_leaf(cx, extra_leaf, &self.me, others));
+        let Some(extra_leaf) = void else { return };
+        self.fit.remove_extra_leaf(&extra_leaf);
         self.fit_children(now, cx);
     }
 
     /// The number of children that do not count towards the origin's limit.
-    pub(super) fn spurs(&self) -> u16 {
-        if self.shape.load.is_unpaced_chain() { self.staying_spurs().count() as u16 } else { 0 }
+    pub(super) fn extra_leaves(&self) -> u16 {
+        if self.shape.load.is_unpaced_chain() { self.staying_extra_leaves().count() as u16 } else { 0 }
     }
 
-    fn staying_spurs(&self) -> impl Iterator<Item = PeerId> {
-        self.fit.spurs.iter().copied().filter(|spur| self.children.stays(spur))
+    fn staying_extra_leaves(&self) -> impl Iterator<Item = PeerId> {
+        self.fit.extra_leaves.iter().copied().filter(|extra_leaf| self.children.stays(extra_leaf))
     }
 
-    /// The peer that becomes a spur if this full node accepts `newcomer`: the newcomer, or its present parent.
-    pub(crate) fn spur_for(&self, cx: &Context<'_>, newcomer: PeerId) -> Option<PeerId> {
-        let spur = if self.shape.prefers_leaf(cx.peers, &newcomer) {
+    /// The peer that becomes an extra leaf if this full node accepts `newcomer`: the newcomer, or its present parent.
+    pub(crate) fn extra_leaf_for(&self, cx: &Context<'_>, newcomer: PeerId) -> Option<PeerId> {
+        let extra_leaf = if self.shape.prefers_leaf(cx.peers, &newcomer) {
             newcomer
         } else {
             self.child_stepping_aside(cx, &newcomer)?
         };
         let staying = self.children.staying();
         let is_just_full = staying == self.children_max() && self.has_spare_slot(cx);
-        if is_just_full && self.may_be_spur(cx, &spur, &self.me, staying) { Some(spur) } else { None }
+        if is_just_full && self.may_be_extra_leaf(cx, &extra_leaf, &self.me, staying) { Some(extra_leaf) } else { None }
     }
 
     /// Whether `child` gives its place to `newcomer` and moves below it. A child does not leave its site for that.
@@ -98,7 +101,7 @@ impl Tree {
     fn child_stepping_aside(&self, cx: &Context<'_>, newcomer: &PeerId) -> Option<PeerId> {
         let child = self.listed_parent(cx, newcomer)?;
         let steps_aside = self.children.stays(&child)
-            && !self.fit.spurs.contains(&child)
+            && !self.fit.extra_leaves.contains(&child)
             && self.shape.prefers_leaf(cx.peers, &child)
             && !self.shape.prefers_leaf(cx.peers, newcomer);
         if steps_aside { Some(child) } else { None }

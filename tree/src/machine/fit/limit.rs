@@ -10,7 +10,7 @@ impl Tree {
     pub fn children_max(&self) -> u16 {
         match self.shape.load.child_limit {
             Some(ChildLimit::Banned) => 0,
-            Some(ChildLimit::Everywhere(most)) => self.fit.fitting.min(most.saturating_add(self.spurs())),
+            Some(ChildLimit::Everywhere(most)) => self.fit.fitting.min(most.saturating_add(self.extra_leaves())),
             None if self.shape.is_told_to_chain() => self.fit.fitting.min(1),
             None => self.fit.fitting,
         }

@@ -3,7 +3,7 @@
 //! | the core calls | when |
 //! |---|---|
 //! | `admitted_max` ([`limit`], [`caution`]) | it counts its room |
-//! | `spur_for`, `steps_aside_for` ([`leaf_preference`]), `is_due_for_rescue` ([`rescue`]) | it is full, and a peer wants to join |
+//! | `extra_leaf_for`, `steps_aside_for` ([`leaf_preference`]), `is_due_for_rescue` ([`rescue`]) | it is full, and a peer wants to join |
 //! | `load_for`, `on_load` ([`load`]) | it sends or gets a heartbeat |
 //! | `can_avoid_gap` ([`rescue`]) | no candidate with room holds the needed object |
 
@@ -34,7 +34,7 @@ pub(crate) struct Fit {
     /// The parent that has last forbidden this node to relay because of its slow link, and the time of that heartbeat.
     banned: Option<(PeerId, Instant)>,
     /// The children that are extra leaves beside a chain.
-    spurs: BTreeSet<PeerId>,
+    extra_leaves: BTreeSet<PeerId>,
     /// The orphans that this node has refused for lack of room, each with the time of its first refusal.
     refused_orphans: BTreeMap<PeerId, Instant>,
 }
@@ -47,7 +47,7 @@ impl Fit {
             slow_links: (0, false),
             slow_until: BTreeMap::new(),
             banned: None,
-            spurs: BTreeSet::new(),
+            extra_leaves: BTreeSet::new(),
             refused_orphans: BTreeMap::new(),
         }
     }
@@ -73,18 +73,18 @@ impl Fit {
         self.slow_until.remove(child);
     }
 
-    pub(crate) fn add_spur(&mut self, child: PeerId) {
-        self.spurs.insert(child);
+    pub(crate) fn add_extra_leaf(&mut self, child: PeerId) {
+        self.extra_leaves.insert(child);
     }
 
-    pub(crate) fn remove_spur(&mut self, child: &PeerId) {
-        self.spurs.remove(child);
+    pub(crate) fn remove_extra_leaf(&mut self, child: &PeerId) {
+        self.extra_leaves.remove(child);
     }
 
     /// Called when a child's session ends.
     pub(crate) fn forget_child(&mut self, child: &PeerId) {
         self.clear_slow(child);
-        self.remove_spur(child);
+        self.remove_extra_leaf(child);
     }
 
     /// Called when the node follows another publication.

@@ -68,7 +68,7 @@ impl Uplink {
                 .is_some_and(|own| sent as f64 >= SHARE * own as f64 && self.gains_as_leaf(now, cx, tracks, own));
         self.bottleneck.note(now, is_full, has_backlog);
         let branching = cx.trees.of(tracks).filter(|(_, tree)| has_backlog && tree.staying() > 1);
-        self.actions.extend(branching.map(|(track, _)| Action::Tree(track.clone(), Input::ReviewSpurs)));
+        self.actions.extend(branching.map(|(track, _)| Action::Tree(track.clone(), Input::ReviewExtraLeaves)));
         if matches!(self.bottleneck, Bottleneck::Confirmed(at, _) if at <= now) {
             self.actions.push(Action::StepAside(tracks.to_vec()));
         }
