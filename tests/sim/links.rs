@@ -279,12 +279,12 @@ impl World {
             }
             mesh::Event::TrackClosed(track) => self.on_track_closed(host, &track),
             mesh::Event::User(_)
-            | mesh::Event::Liar(..)
+            | mesh::Event::Forgery(..)
             | mesh::Event::UplinkFull(..)
             | mesh::Event::SlowChild(..)
             | mesh::Event::SiteLearned(_)
             | mesh::Event::NarrowLink { .. }
-            | mesh::Event::TooMuch(..) => {}
+            | mesh::Event::TrackTooFast(..) => {}
             mesh::Event::LinkUp(peer) => self.lie_input(host, banyan_gossip::Input::LinkUp { peer }),
             mesh::Event::LinkDown(peer, _) => {
                 self.lie_input(host, banyan_gossip::Input::LinkDown { peer, graceful: true });

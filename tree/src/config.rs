@@ -15,7 +15,7 @@ pub struct Config {
     pub heartbeat: Duration,
     /// Whether to try a second parent in parallel (a *trial*) when the parent delivers nothing.
     /// Off by default, since a tree without objects has nothing to test.
-    pub doubts: bool,
+    pub detects_withholding: bool,
     /// The rules on who may publish and follow the track.
     pub rules: Arc<Rules>,
 }
@@ -26,7 +26,7 @@ impl Default for Config {
             root_slots: 30,
             max_depth: PATH_MAX as u8,
             heartbeat: Duration::from_millis(100),
-            doubts: false,
+            detects_withholding: false,
             rules: Arc::default(),
         }
     }

@@ -51,7 +51,7 @@ pub enum Event {
         /// The peers that the child was told to ask, in order.
         to: Vec<PeerId>,
         /// Why.
-        reason: ShedFor,
+        reason: ShedReason,
     },
     /// This node has no working parent. Reported once for each change of the reason.
     Stuck {
@@ -114,7 +114,7 @@ impl fmt::Display for MoveReason {
 
 /// Why a child was *shed*: told to find another parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ShedFor {
+pub enum ShedReason {
     /// The node's capacity was lowered. The slot pool tracks children that are shed for this reason.
     Capacity,
     /// The node's uplink has no bandwidth for the child.
@@ -125,7 +125,7 @@ pub enum ShedFor {
     Leaving,
 }
 
-impl fmt::Display for ShedFor {
+impl fmt::Display for ShedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Capacity => "capacity_lowered",

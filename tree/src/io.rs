@@ -76,7 +76,7 @@ pub enum Input {
     },
     /// The data stream from a parent has delivered objects up to `next`. Needed only while a parent is [on
     /// trial](crate::Tree::on_trial). Pass this input at most 20 times a second.
-    Brought {
+    Delivered {
         /// The ticket (session id) of the stream.
         ticket: u64,
         /// The id of the newest object on this stream, plus one.
@@ -148,7 +148,7 @@ pub enum Input {
         ticket: u64,
     },
     /// A peer has forged data of the track. It is dropped as a parent, and excluded for a long time.
-    Lied {
+    Forged {
         /// The peer.
         peer: PeerId,
     },

@@ -39,7 +39,7 @@
 //!
 //! # Parents that withhold objects
 //! After an unusually long pause, a node opens a stream from a second parent. If that stream delivers objects
-//! ([`Input::Brought`]) and the first parent does not, the first parent is dropped and reported.
+//! ([`Input::Delivered`]) and the first parent does not, the first parent is dropped and reported.
 //!
 //! # Tracks that take most of an uplink
 //! If an uplink carries one child, the tree is a *chain*. A tree becomes a chain in one step: each node keeps its first child,
@@ -61,11 +61,11 @@ mod slots;
 mod source;
 
 pub use config::{CONNECT_TIMEOUT, Config, JOIN_TIMEOUT, REFUSAL_EXCLUSION, REPAIR_SLOTS};
-pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
+pub use event::{DetachReason, Event, MoveReason, ShedReason, State, StuckReason};
 pub use io::{Context, Input, Links, Output};
 pub use load::{ChildLimit, LIGHT_BYTES_PER_S, Load, SHARE, SHARE_ALONE, SHARE_OF_TWO};
 pub use machine::{
-    CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict,
+    CANDIDATES_MAX, Candidate, ExclusionReason, Explanation, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict,
     large_mesh::{DOUBLING, Offers},
     notice_delay,
 };

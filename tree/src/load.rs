@@ -38,7 +38,7 @@ pub enum ChildLimit {
 impl Load {
     /// Whether the track is unpaced: published at full speed, so that it uses all the bandwidth of a link.
     #[must_use]
-    pub const fn takes_all(&self) -> bool {
+    pub const fn is_unpaced(&self) -> bool {
         matches!(self.child_limit, Some(ChildLimit::Everywhere(_)))
     }
 
@@ -57,7 +57,7 @@ impl Load {
     /// Whether the track's rate is too low to load a link noticeably.
     #[must_use]
     pub const fn is_light(&self) -> bool {
-        self.rate < LIGHT_BYTES_PER_S && !self.takes_all()
+        self.rate < LIGHT_BYTES_PER_S && !self.is_unpaced()
     }
 
     /// The number of children that fit at `rate`. `room` is the bandwidth available to several children, and `alone` the

@@ -193,7 +193,7 @@ impl World {
                 }
             }
             for (ticket, next) in brought {
-                self.input(host, Input::Tree(track.clone(), banyan_tree::Input::Brought { ticket, next }));
+                self.input(host, Input::Tree(track.clone(), banyan_tree::Input::Delivered { ticket, next }));
             }
             if news {
                 self.stir(host, track);

@@ -98,7 +98,7 @@ impl World {
         let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
         let tree = self.mesh(host)?.tree(&track);
-        let (levels, hurried) = tree.map_or((0, false), |tree| (tree.height(), tree.load().takes_all()));
+        let (levels, hurried) = tree.map_or((0, false), |tree| (tree.height(), tree.load().is_unpaced()));
         let LocalTrack { epochs, feeds, sampled, .. } = self.track(host, &track)?;
         let mut arrived = 0;
         if let Some(line) = epochs.line() {

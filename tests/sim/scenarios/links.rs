@@ -47,7 +47,7 @@ pub(super) fn stations(world: &mut World, params: &Params, medium: u64) {
 fn start(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u64; 2]) {
     let rows = params.table_rows;
     let configure = move |config: &mut Config| {
-        config.tree.doubts = true;
+        config.tree.detects_withholding = true;
         if let Some(rows) = rows {
             config.gossip.table_rows_max = rows;
         }

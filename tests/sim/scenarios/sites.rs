@@ -139,7 +139,7 @@ impl Run<'_> {
     fn start(&mut self, host: usize) {
         let (place, rows) = (&self.plan.hosts[host], self.params.table_rows);
         self.world.start(host as u32, if host == 0 { &[] } else { &[0] }, |config| {
-            config.tree.doubts = true;
+            config.tree.detects_withholding = true;
             config.capacity = place.capacity;
             config.gossip.table_rows_max = rows.unwrap_or(config.gossip.table_rows_max);
         });

@@ -132,7 +132,7 @@ pub(crate) struct Draw {
 
 /// The state of a candidate's path to the origin, according to the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Chain {
+pub(crate) enum PathState {
     /// The path reaches the origin, or a peer whose position is unknown.
     Clean,
     /// The path includes the peer to avoid, or a peer that is not attached.
@@ -198,7 +198,11 @@ pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
         let depth = entry.and_then(|entry| entry.depth).filter(|depth| *depth <= query.deepest);
         let fits = depth.is_some_and(|depth| query.has_room_below(depth)) && row.believed_free() > 0;
         let new = row.peer != query.me && !drawn.contains(&row.peer) && query.is_in_site(&row.peer);
-        if fits && new && (query.eligibility)(row) == Eligibility::Open && chain(query, row.peer) == Chain::Clean {
+        if fits
+            && new
+            && (query.eligibility)(row) == Eligibility::Open
+            && path_state(query, row.peer) == PathState::Clean
+        {
             drawn.push(row.peer);
         }
     }
@@ -221,8 +225,8 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Dr
     let mut doubtful = Vec::new();
     for row in feeders(query) {
         match consider(query, row, draw) {
-            Some((Chain::Clean, weight)) => clean.push((weight, row.peer)),
-            Some((Chain::Doubtful, weight)) => doubtful.push((weight, row.peer)),
+            Some((PathState::Clean, weight)) => clean.push((weight, row.peer)),
+            Some((PathState::Doubtful, weight)) => doubtful.push((weight, row.peer)),
             _ => {}
         }
     }
@@ -246,8 +250,8 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Dr
                 continue;
             }
             match consider(query, row, draw) {
-                Some((Chain::Clean, weight)) if !has_full_uplink(query, row) => clean.push((weight, row.peer)),
-                Some((Chain::Clean | Chain::Doubtful, weight)) if doubtful.len() < most => {
+                Some((PathState::Clean, weight)) if !has_full_uplink(query, row) => clean.push((weight, row.peer)),
+                Some((PathState::Clean | PathState::Doubtful, weight)) if doubtful.len() < most => {
                     doubtful.push((weight, row.peer))
                 }
                 _ => {}
@@ -278,7 +282,7 @@ fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
 }
 
 /// The state of a candidate's path, and its weight. `None` if it cannot be asked; an exclusion is noted in `draw`.
-fn consider(query: &Query<'_>, row: &Row, draw: &mut Draw) -> Option<(Chain, f64)> {
+fn consider(query: &Query<'_>, row: &Row, draw: &mut Draw) -> Option<(PathState, f64)> {
     if row.peer == query.me || !query.is_in_site(&row.peer) || query.linked_only && !query.links.linked(&row.peer) {
         return None;
     }
@@ -293,9 +297,9 @@ fn consider(query: &Query<'_>, row: &Row, draw: &mut Draw) -> Option<(Chain, f64
             return None;
         }
     }
-    let chain = chain(query, row.peer);
-    draw.below |= chain == Chain::Below;
-    Some((chain, weight(query, row)?))
+    let path = path_state(query, row.peer);
+    draw.below |= path == PathState::Below;
+    Some((path, weight(query, row)?))
 }
 
 /// A candidate's weight in the draw; `None` if it is not attached to the tree.
@@ -317,32 +321,32 @@ pub(crate) fn weight(query: &Query<'_>, row: &Row) -> Option<f64> {
 
 /// Checks the path from `candidate` up to the origin, by the parents that the rows name. Rows may be stale, so the
 /// candidate checks again when it is asked.
-pub(crate) fn chain(query: &Query<'_>, candidate: PeerId) -> Chain {
+pub(crate) fn path_state(query: &Query<'_>, candidate: PeerId) -> PathState {
     let mut at = candidate;
     for _ in 0..=PATH_MAX {
         if at == query.me {
-            return Chain::Below;
+            return PathState::Below;
         }
         if query.avoid == Some(at) {
-            return Chain::Doubtful;
+            return PathState::Doubtful;
         }
         if at == query.source.origin {
-            return Chain::Clean;
+            return PathState::Clean;
         }
         let Some(row) = query.peers.live(&at) else {
             return match query.peers.status(&at) {
-                Some(Status::Dead | Status::Left) => Chain::Doubtful,
-                _ => Chain::Clean,
+                Some(Status::Dead | Status::Left) => PathState::Doubtful,
+                _ => PathState::Clean,
             };
         };
         let Some(TrackEntry { depth: Some(_), parent: Some(parent), .. }) = row.tracks.get(query.track) else {
             // A peer may be in the track although its row does not list the track.
             let unknown = !row.tracks.contains_key(query.track) && may_have(query.peers, row, query.track);
-            return if unknown { Chain::Clean } else { Chain::Doubtful };
+            return if unknown { PathState::Clean } else { PathState::Doubtful };
         };
         at = *parent;
     }
-    Chain::Doubtful
+    PathState::Doubtful
 }
 
 /// Whether the owner of `row` is in `track`, or may be in it although the table does not show that.

@@ -12,13 +12,13 @@ use banyan_gossip::{PeerId, Row, TrackEntry, sort};
 use super::{
     Tree,
     upstream::{
-        exclusions::NotAsked,
+        exclusions::ExclusionReason,
         search::{self, Phase},
     },
 };
 use crate::{
     Context, Event, MoveReason, Source, StuckReason,
-    candidates::{self, Chain, Constraints, Query},
+    candidates::{self, Constraints, PathState, Query},
 };
 
 /// Maximum number of candidates in an explanation; the best come first.
@@ -101,7 +101,7 @@ pub enum Verdict {
     /// The peer is asked last: it is fed through this node's lost parent, or through an unattached node.
     Doubtful,
     /// The peer is excluded. Holds the reason and the time left; a change of the peer's row may end the exclusion sooner.
-    NotAsked(NotAsked, Duration),
+    Excluded(ExclusionReason, Duration),
     /// The peer's link is silent.
     Silent,
     /// The peer has no free slot.
@@ -124,12 +124,12 @@ impl Verdict {
             Self::Parent => "parent",
             Self::Open => "open",
             Self::Doubtful => "doubtful",
-            Self::NotAsked(NotAsked::Refused(_), _) => "refused",
-            Self::NotAsked(NotAsked::Unreachable, _) => "unreachable",
-            Self::NotAsked(NotAsked::Lost(_), _) => "lost",
-            Self::NotAsked(NotAsked::Unusable(_), _) => "unusable",
-            Self::NotAsked(NotAsked::Unwilling, _) => "unwilling",
-            Self::NotAsked(NotAsked::Lied, _) => "lied",
+            Self::Excluded(ExclusionReason::Refused(_), _) => "refused",
+            Self::Excluded(ExclusionReason::Unreachable, _) => "unreachable",
+            Self::Excluded(ExclusionReason::Lost(_), _) => "lost",
+            Self::Excluded(ExclusionReason::Unusable(_), _) => "unusable",
+            Self::Excluded(ExclusionReason::Unwilling, _) => "unwilling",
+            Self::Excluded(ExclusionReason::Forged, _) => "lied",
             Self::Silent => "silent",
             Self::Full => "full",
             Self::TooDeep => "too_deep",
@@ -145,7 +145,7 @@ impl Verdict {
             Self::Parent => 0,
             Self::Open => 1,
             Self::Doubtful => 2,
-            Self::NotAsked(..) | Self::Silent => 3,
+            Self::Excluded(..) | Self::Silent => 3,
             Self::TooDeep => 4,
             Self::Full => 5,
             Self::Below => 6,
@@ -160,7 +160,7 @@ impl fmt::Display for Verdict {
             Self::Parent => f.write_str("it is this node's parent"),
             Self::Open => f.write_str("it has a free slot"),
             Self::Doubtful => f.write_str("only if there is nobody else: its own parent may be lost"),
-            Self::NotAsked(why, _) => why.fmt(f),
+            Self::Excluded(why, _) => why.fmt(f),
             Self::Silent => f.write_str("nothing was heard of it for a moment"),
             Self::Full => f.write_str("it has no free slot, or no room on its uplink"),
             Self::TooDeep => f.write_str("there would be too many levels"),
@@ -280,7 +280,7 @@ impl Tree {
             return Verdict::NotAttached;
         };
         if let Some((why, left)) = self.upstream.exclusions.of(now, cx.peers, &row.peer) {
-            return Verdict::NotAsked(why, left);
+            return Verdict::Excluded(why, left);
         }
         if cx.links.silent(&row.peer) {
             return Verdict::Silent;
@@ -292,10 +292,10 @@ impl Tree {
         if entry.free.min(row.believed_free()) == 0 && !(query.repair && row.believed_free() > 0) {
             return Verdict::Full;
         }
-        match candidates::chain(query, row.peer) {
-            Chain::Clean => Verdict::Open,
-            Chain::Doubtful => Verdict::Doubtful,
-            Chain::Below => Verdict::Below,
+        match candidates::path_state(query, row.peer) {
+            PathState::Clean => Verdict::Open,
+            PathState::Doubtful => Verdict::Doubtful,
+            PathState::Below => Verdict::Below,
         }
     }
 }

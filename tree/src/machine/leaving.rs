@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Part, Tree};
+use super::{LocalRole, Tree};
 use crate::{Context, DetachReason, config::LEAVE_TIMEOUT};
 
 impl Tree {
@@ -15,7 +15,7 @@ impl Tree {
         self.leaving = Some(until);
         self.cancel_search(cx);
         self.end_reservations(cx, DetachReason::Leaving);
-        if self.part != Part::Member {
+        if self.role != LocalRole::Member {
             return self.finish_leaving(cx);
         }
         self.shed_all_children(now, cx, until);
@@ -34,7 +34,7 @@ impl Tree {
         let has_orphans = !self.children.is_empty();
         self.end_all_children(cx, reason);
         self.leave_parent(cx, has_orphans);
-        self.part = Part::Idle;
+        self.role = LocalRole::Idle;
         self.left = true;
     }
 }

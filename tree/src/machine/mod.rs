@@ -45,7 +45,7 @@ use crate::{Config, Context, Event, Message, Output, Right, Source, State, messa
 pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
 #[cfg(test)]
 pub(crate) use upstream::exclusions::EXCLUSIONS_MAX;
-pub use upstream::{exclusions::NotAsked, withheld::notice_delay};
+pub use upstream::{exclusions::ExclusionReason, withheld::notice_delay};
 pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
 /// This node's state machine for the tree of one track.
@@ -58,7 +58,7 @@ pub struct Tree {
     track: TrackName,
     config: Config,
     rng: fastrand::Rng,
-    part: Part,
+    role: LocalRole,
     source: Option<Source>,
     age: Option<OriginAge>,
     /// Whether the parent's last heartbeat says that the origin is alive, and is valid until the next heartbeat.
@@ -101,7 +101,7 @@ pub struct Tree {
 
 /// The role of this node in the track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum LocalRole {
     /// No role.
     Idle,
     /// The node publishes the track.
@@ -123,7 +123,7 @@ impl Tree {
             track,
             config,
             rng,
-            part: Part::Idle,
+            role: LocalRole::Idle,
             source: None,
             age: None,
             has_lease: false,
@@ -187,7 +187,7 @@ impl Tree {
     }
 
     const fn is_origin(&self) -> bool {
-        matches!(self.part, Part::Origin { .. })
+        matches!(self.role, LocalRole::Origin { .. })
     }
 
     /// Whether the root path begins at the origin.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Part, Tree, upstream::search::Goal, volunteer::Recruiting};
+use super::{LocalRole, Tree, upstream::search::Goal, volunteer::Recruiting};
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
@@ -92,7 +92,7 @@ impl Tree {
         }
         self.leaving = None;
         self.volunteer = false;
-        self.part = Part::Origin { ended: false };
+        self.role = LocalRole::Origin { ended: false };
         self.age = Some(OriginAge::from_ms(now, 0));
     }
 }

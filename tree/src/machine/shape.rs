@@ -33,7 +33,7 @@ impl Shape {
 
     /// Whether the track is published at full speed, so that it takes all the bandwidth of a link.
     pub(crate) const fn is_unpaced(&self) -> bool {
-        self.load.takes_all()
+        self.load.is_unpaced()
     }
 
     /// Whether the track is paced and heavy, so that a node behind a full link can lag by seconds.

@@ -5,12 +5,12 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 
 use super::{
-    Part, Tree,
+    LocalRole, Tree,
     children::Join,
     upstream::search::{Goal, Opening, Phase},
 };
 use crate::{
-    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
+    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedReason, State, StuckReason,
     config::{OPEN_TIMEOUT, ORIGIN_TIMEOUT, SCAN_INTERVAL},
     source::OriginAge,
 };
@@ -25,7 +25,7 @@ impl Tree {
         match input {
             Input::Publish { epoch } => self.on_publish(now, cx, epoch),
             Input::EndPublish => {
-                if let Part::Origin { ended } = &mut self.part {
+                if let LocalRole::Origin { ended } = &mut self.role {
                     *ended = true;
                 }
             }
@@ -33,15 +33,15 @@ impl Tree {
                 self.volunteer = false;
                 self.on_subscribe(now, cx);
             }
-            Input::Volunteer if self.part == Part::Idle => {
+            Input::Volunteer if self.role == LocalRole::Idle => {
                 self.volunteer = true;
                 self.on_subscribe(now, cx);
             }
             Input::Volunteer => {}
-            Input::Unsubscribe if self.part == (Part::Origin { ended: false }) => {}
+            Input::Unsubscribe if self.role == (LocalRole::Origin { ended: false }) => {}
             Input::Unsubscribe | Input::Leave => self.begin_leaving(now, cx),
             Input::Ring { oldest, next } => self.on_ring(now, oldest, next),
-            Input::Brought { ticket, next } => self.on_brought(now, cx, ticket, next),
+            Input::Delivered { ticket, next } => self.on_delivered(now, cx, ticket, next),
             Input::Message { from, message } if message.is_well_formed(&from) => {
                 self.on_message(now, cx, from, message)
             }
@@ -71,7 +71,7 @@ impl Tree {
             Input::ChildClosed { peer, ticket } => self.on_child_closed(cx, peer, ticket),
             Input::ParentOpened { peer, ticket } => self.on_parent_opened(now, cx, peer, ticket),
             Input::ParentClosed { peer, ticket } => self.on_parent_closed(now, cx, peer, ticket),
-            Input::Lied { peer } => self.on_lied(now, cx, peer),
+            Input::Forged { peer } => self.on_forged(now, cx, peer),
             Input::TableChanged => self.on_table_changed(now, cx),
             Input::CapacityChanged => self.on_capacity_changed(now, cx),
             Input::Load(load) if self.is_origin() => self.on_load(now, cx, load),
@@ -198,15 +198,15 @@ impl Tree {
     }
 
     fn on_subscribe(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.part == Part::Idle {
-            self.part = Part::Member;
+        if self.role == LocalRole::Idle {
+            self.role = LocalRole::Member;
             self.scan_table(now, cx);
             if !self.upstream.is_searching() && self.parent().is_none() {
                 self.seek(now, cx, Goal::needed(MoveReason::Joined));
             }
         } else if self.leaving.take().is_some() {
             // The node stays after all. Its shed children may still leave, but are no longer dropped at the deadline.
-            self.children.keep_shed_for(ShedFor::Leaving, usize::MAX);
+            self.children.keep_shed_for(ShedReason::Leaving, usize::MAX);
             if self.parent().is_none() {
                 self.seek(now, cx, Goal::needed(MoveReason::Joined));
             }
@@ -214,7 +214,7 @@ impl Tree {
     }
 
     fn on_table_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.part != Part::Member || self.leaving.is_some() {
+        if self.role != LocalRole::Member || self.leaving.is_some() {
             return;
         }
         self.wake_upkeep(now);
@@ -232,7 +232,7 @@ impl Tree {
     pub(super) fn scan_table(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.scan_at = None;
         self.last_scan = Some(now);
-        if self.part == Part::Member && self.leaving.is_none() {
+        if self.role == LocalRole::Member && self.leaving.is_none() {
             self.follow_source(now, cx);
             self.wake_search(now, cx);
             self.merge_entries(now, cx);

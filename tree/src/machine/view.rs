@@ -4,29 +4,29 @@ use std::{collections::BTreeSet, time::Instant};
 
 use banyan_gossip::{PeerId, Role, TrackEntry, TrackName};
 
-use super::{Part, Tree};
+use super::{LocalRole, Tree};
 use crate::{Context, Load, Source, State, message::PATH_MAX};
 
 impl Tree {
     pub(super) fn current_state(&self, now: Instant) -> State {
-        match self.part {
-            Part::Idle => State::Idle,
-            Part::Origin { .. } => State::Origin,
-            Part::Member if self.parent().is_none() => State::Seeking { reason: self.upstream.stuck() },
-            Part::Member if self.is_fresh(now) => State::Attached,
-            Part::Member => State::Stalled,
+        match self.role {
+            LocalRole::Idle => State::Idle,
+            LocalRole::Origin { .. } => State::Origin,
+            LocalRole::Member if self.parent().is_none() => State::Seeking { reason: self.upstream.stuck() },
+            LocalRole::Member if self.is_fresh(now) => State::Attached,
+            LocalRole::Member => State::Stalled,
         }
     }
 
     pub(super) fn current_entry(&self, now: Instant, cx: &Context<'_>) -> Option<TrackEntry> {
-        let role = match self.part {
-            Part::Idle => return None,
-            Part::Origin { ended: false } => Role::Origin,
-            Part::Origin { ended: true } => Role::Ended,
-            Part::Member => Role::Member,
+        let role = match self.role {
+            LocalRole::Idle => return None,
+            LocalRole::Origin { ended: false } => Role::Origin,
+            LocalRole::Origin { ended: true } => Role::Ended,
+            LocalRole::Member => Role::Member,
         };
-        let depth = match self.part {
-            Part::Origin { .. } => Some(0),
+        let depth = match self.role {
+            LocalRole::Origin { .. } => Some(0),
             // Nodes in a cut-off subtree keep their depths until the origin counts as silent, so that a quick repair
             // causes no gossip. Meanwhile they refuse joins.
             _ if self.parent().is_some() && self.is_fresh(now) => self.upstream.last_depth(),
@@ -203,21 +203,21 @@ impl Tree {
         if let Some(parent) = self.upstream.parent() {
             assert_eq!(parent.path.last(), Some(&parent.peer), "a root path ends at the parent");
             assert!(!self.children.contains(&parent.peer), "the parent is not a child");
-            assert_eq!(self.part, Part::Member, "only members have parents");
+            assert_eq!(self.role, LocalRole::Member, "only members have parents");
             assert!(!self.upstream.has_given_up(), "another parent was parted from");
             assert!(parent.path.len() <= usize::from(self.config.max_depth) || !self.is_attached(), "depth is limited");
         }
         if self.upstream.is_searching() {
-            assert_eq!(self.part, Part::Member, "only members look for parents");
+            assert_eq!(self.role, LocalRole::Member, "only members look for parents");
             assert!(self.leaving.is_none(), "who leaves looks for no parent");
         }
-        if self.part == Part::Member && self.leaving.is_none() && self.parent().is_none() {
+        if self.role == LocalRole::Member && self.leaving.is_none() && self.parent().is_none() {
             assert!(self.upstream.is_searching(), "a member without a parent looks for one");
         }
         assert!(self.backups().len() <= crate::BACKUPS_MAX, "backups are bounded");
         assert!(!self.backups().contains(&self.me), "a node is not its own backup");
         if self.volunteer {
-            assert_ne!(self.part, Part::Origin { ended: false }, "who publishes is no volunteer");
+            assert_ne!(self.role, LocalRole::Origin { ended: false }, "who publishes is no volunteer");
             assert!(self.recruiting.at.is_none(), "a volunteer recruits no other");
         }
         if self.left {

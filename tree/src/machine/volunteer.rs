@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, RelayPolicy, Role, Row, backoff};
 
-use super::{Part, Tree};
+use super::{LocalRole, Tree};
 use crate::{
-    Context, Message, NotAsked, Output, RelayRefusal, StuckReason,
+    Context, ExclusionReason, Message, Output, RelayRefusal, StuckReason,
     candidates::{Eligibility, SAMPLES},
     config::{REFUSAL_EXCLUSION, RELAY_REQUEST_BACKOFF, VOLUNTEER_IDLE_TIMEOUT},
 };
@@ -125,7 +125,7 @@ impl Tree {
         if self.recruiting.asked == Some(peer) {
             self.recruiting.asked = None;
             self.recruiting.connecting = false;
-            self.upstream.exclusions.exclude(now, peer, REFUSAL_EXCLUSION, NotAsked::Unwilling);
+            self.upstream.exclusions.exclude(now, peer, REFUSAL_EXCLUSION, ExclusionReason::Unwilling);
             let soon = now + self.relay_request_delay(0);
             self.recruiting.at = self.recruiting.at.map(|at| at.min(soon));
         }
@@ -143,7 +143,7 @@ impl Tree {
     /// Sets the time at which a volunteer without children, or without a parent, leaves.
     pub(super) fn update_idle_timer(&mut self, now: Instant, cx: &Context<'_>) {
         let idle = self.children.is_empty() || !self.is_attached();
-        let watched = self.volunteer && self.part == Part::Member && self.leaving.is_none() && idle;
+        let watched = self.volunteer && self.role == LocalRole::Member && self.leaving.is_none() && idle;
         if !watched {
             self.idle_until = None;
             return;

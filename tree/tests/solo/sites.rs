@@ -159,7 +159,7 @@ fn a_redirected_child_stays_if_the_named_site_refuses() {
 
 #[test]
 fn behind_a_full_link_a_far_peer_is_tried_only_after_a_long_pause() {
-    let mut solo = Solo::member(2, 5, Config { doubts: true, ..Config::default() });
+    let mut solo = Solo::member(2, 5, Config { detects_withholding: true, ..Config::default() });
     settle(&mut solo, "north", &[1, 2]);
     settle(&mut solo, "south", &[50, 100]);
     solo.row(SOURCE.origin, Some(0), None, 0);

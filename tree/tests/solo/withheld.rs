@@ -9,7 +9,7 @@ const PARENT: PeerId = PeerId::from_key_bytes([100; 32]);
 const OTHER: PeerId = PeerId::from_key_bytes([60; 32]);
 
 fn doubting() -> Config {
-    Config { doubts: true, ..Config::default() }
+    Config { detects_withholding: true, ..Config::default() }
 }
 
 /// A node at depth 2 that has objects up to 10; beside its parent, another peer has room.
@@ -48,7 +48,7 @@ fn events(solo: &Solo) -> Vec<&Event> {
 fn a_parent_that_says_it_is_cut_off_is_left_without_blame() {
     let mut solo = on_trial();
     solo.message(PARENT, path_message(&[PARENT]));
-    solo.input(Input::Brought { ticket: 9, next: 12 });
+    solo.input(Input::Delivered { ticket: 9, next: 12 });
     solo.pass(ms(301));
     assert_eq!(solo.tree.parent(), Some(OTHER));
     assert!(matches!(events(&solo)[..], [Event::Attached { reason: MoveReason::Stalled, .. }]), "{:?}", events(&solo));
@@ -61,7 +61,7 @@ fn a_parent_that_says_it_is_cut_off_is_left_without_blame() {
 #[test]
 fn a_parent_that_keeps_what_another_brings_is_given_up_and_named() {
     let mut solo = on_trial();
-    solo.input(Input::Brought { ticket: 9, next: 12 });
+    solo.input(Input::Delivered { ticket: 9, next: 12 });
     solo.input(Input::Ring { oldest: 0, next: 12 });
     solo.pass(ms(299));
     assert_eq!(solo.tree.parent(), Some(PARENT), "it may be slower");
@@ -89,9 +89,9 @@ fn a_parent_that_keeps_what_another_brings_is_given_up_and_named() {
 #[test]
 fn a_parent_that_is_merely_slower_stays() {
     let mut solo = on_trial();
-    solo.input(Input::Brought { ticket: 9, next: 12 });
+    solo.input(Input::Delivered { ticket: 9, next: 12 });
     solo.pass(ms(250));
-    solo.input(Input::Brought { ticket: 7, next: 11 });
+    solo.input(Input::Delivered { ticket: 7, next: 11 });
     assert!(!solo.tree.on_trial());
     solo.pass_attached(ms(500));
     assert_eq!(solo.tree.parent(), Some(PARENT));

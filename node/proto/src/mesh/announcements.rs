@@ -121,7 +121,7 @@ impl Mesh {
     /// Handles a forgery: `peer` offered or forwarded data that the origin has not signed. Emits an event and informs all
     /// trees.
     pub(super) fn on_forgery(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
-        self.outputs.push_back(Output::Event(super::Event::Liar(track.clone(), peer)));
-        self.all_trees(now, || banyan_tree::Input::Lied { peer });
+        self.outputs.push_back(Output::Event(super::Event::Forgery(track.clone(), peer)));
+        self.all_trees(now, || banyan_tree::Input::Forged { peer });
     }
 }

@@ -46,7 +46,7 @@ impl Mesh {
                 self.on_forwarded(track, Forwarded { life: self.life, total, children });
             }
             Input::Traffic(traffic) => self.on_traffic(now, &traffic),
-            Input::ParentLied { track, peer } => self.on_forgery(now, &track, peer),
+            Input::ParentForged { track, peer } => self.on_forgery(now, &track, peer),
         }
         self.settle(now);
     }

@@ -139,7 +139,7 @@ pub enum Input {
     /// The traffic to other machines since the previous sample. Reported every [`SAMPLE_EVERY`](super::uplink::SAMPLE_EVERY).
     Traffic(Traffic),
     /// A parent forwarded data that the track's origin has not published. The driver need not also report `ParentClosed`.
-    ParentLied {
+    ParentForged {
         /// The track.
         track: TrackName,
         /// The parent.
@@ -256,14 +256,14 @@ pub enum Event {
     /// From the tree of a track.
     Tree(TrackName, banyan_tree::Event),
     /// A forgery: a peer forwarded or offered data that the track's origin has not signed.
-    Liar(TrackName, PeerId),
+    Forgery(TrackName, PeerId),
     /// The uplink is saturated. Fields: its rate in bytes a second, and the number of children asked to find another parent.
     UplinkFull(u64, usize),
     /// The link of a child is too slow for the track.
     SlowChild(TrackName, PeerId),
     /// A track that this node publishes needs more bandwidth than the mesh has. Fields: the track, its rate, and the rate that
     /// the mesh's uplinks can deliver to all subscribers, in bytes a second.
-    TooMuch(TrackName, u64, u64),
+    TrackTooFast(TrackName, u64, u64),
     /// This node has learned from delays that it is in this site.
     SiteLearned(String),
     /// The path between two sites does not carry a track that this node publishes.

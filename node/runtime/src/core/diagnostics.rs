@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 use banyan_proto::{
     mesh::{
         inspect,
-        select::{self, NotOne},
+        select::{self, NoUniqueMatch},
         why,
     },
     views::{
@@ -37,7 +37,7 @@ pub(crate) struct Facts {
 impl Core {
     pub(super) fn why(&self, what: &str) -> Result<Why, NodeError> {
         let mut why = why::why(&self.mesh, Instant::now(), what).map_err(|error| match error {
-            NotOne::Unknown => NodeError::UnknownName(what.to_owned()),
+            NoUniqueMatch::Unknown => NodeError::UnknownName(what.to_owned()),
             error => peer_lookup_error(what, error),
         })?;
         if let Why::Peer(peer) = &mut why {
@@ -104,10 +104,10 @@ impl Core {
     }
 }
 
-pub(super) fn peer_lookup_error(text: &str, error: NotOne) -> NodeError {
+pub(super) fn peer_lookup_error(text: &str, error: NoUniqueMatch) -> NodeError {
     match error {
-        NotOne::Unknown => NodeError::UnknownPeer(text.to_owned()),
-        NotOne::Ambiguous(peers) => {
+        NoUniqueMatch::Unknown => NodeError::UnknownPeer(text.to_owned()),
+        NoUniqueMatch::Ambiguous(peers) => {
             let name = |peer: PeerName| match peer.label {
                 Some(label) => format!("{label} ({})", peer.peer_id),
                 None => peer.peer_id,

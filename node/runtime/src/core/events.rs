@@ -37,14 +37,14 @@ impl Core {
                 self.wake_track(&track);
                 self.on_tree_event(&track, event);
             }
-            mesh::Event::Liar(track, peer) => {
+            mesh::Event::Forgery(track, peer) => {
                 self.emit(Event::PeerLied { track: track.to_string(), peer_id: peer.to_string() });
             }
             mesh::Event::UplinkFull(bytes_per_s, moved) => self.emit(Event::UplinkFull { bytes_per_s, moved }),
             mesh::Event::SlowChild(track, peer) => {
                 self.emit(Event::SlowChild { track: track.to_string(), peer_id: peer.to_string() });
             }
-            mesh::Event::TooMuch(track, bytes_per_s, fits_bytes_per_s) => {
+            mesh::Event::TrackTooFast(track, bytes_per_s, fits_bytes_per_s) => {
                 self.note_overload(
                     &track,
                     "the uplinks are too slow to deliver it to every subscriber",

@@ -648,7 +648,7 @@ impl Core {
             }
             FromTask::ParentChecked(checked) => self.on_parent_checked(checked),
             FromTask::ParentLied { track, peer } => {
-                self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
+                self.mesh.handle_input(Instant::now(), mesh::Input::ParentForged { track, peer });
             }
             FromTask::Subsystem(input) => self.on_subsystem_input(*input),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),

@@ -549,7 +549,7 @@ impl Builder {
         config.bootstraps = bootstraps;
         config.tree.root_slots = self.root_slots;
         config.tree.max_depth = self.max_depth;
-        config.tree.doubts = true;
+        config.tree.detects_withholding = true;
         config.tree.rules = Arc::new(self.rules.clone());
         config.max_links = usize::from(self.max_links);
         config

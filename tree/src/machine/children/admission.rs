@@ -6,9 +6,9 @@ use banyan_gossip::PeerId;
 
 use super::{Child, Join, Shed, Stage};
 use crate::{
-    Context, DetachReason, Message, RefuseReason, Right, ShedFor,
+    Context, DetachReason, Message, RefuseReason, Right, ShedReason,
     config::{RESERVATION_TIMEOUT, SHED_TIMEOUT},
-    machine::{Part, Tree},
+    machine::{LocalRole, Tree},
 };
 
 /// The decision on a join.
@@ -76,7 +76,7 @@ impl Tree {
 
     /// Checks every condition of a join except whether there is room.
     fn check_join(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Result<(), RefuseReason> {
-        if self.source.is_none() || self.part == Part::Idle {
+        if self.source.is_none() || self.role == LocalRole::Idle {
             return Err(RefuseReason::NotHere);
         }
         if self.leaving.is_some() {
@@ -120,14 +120,14 @@ impl Tree {
             // An empty ring cannot serve a repair. The exception is a chain that is still being built: it has no other place.
             Some((oldest, next)) if next > 0 || self.shape.is_unpaced() => need >= oldest,
             // A relay that has received nothing cannot promise any object: its own parent decides where it begins.
-            _ => self.part != Part::Member,
+            _ => self.role != LocalRole::Member,
         }
     }
 
     /// Whether the asker is [far ahead](crate::machine::progress) of this node, and can stay with its present parent.
     fn is_outrun_by(&self, join: &Join) -> bool {
         let is_optional = !join.repair && join.source == self.source;
-        let can_lag = self.part == Part::Member && self.shape.can_lag();
+        let can_lag = self.role == LocalRole::Member && self.shape.can_lag();
         is_optional && can_lag && join.need.is_some_and(|need| self.progress.is_far_behind(need))
     }
 
@@ -162,10 +162,10 @@ impl Tree {
 
     /// Slots left under the origin's limit for children. Members have no such limit.
     fn free_root_slots(&self) -> u16 {
-        match self.part {
-            Part::Idle => 0,
-            Part::Member => u16::MAX,
-            Part::Origin { .. } => {
+        match self.role {
+            LocalRole::Idle => 0,
+            LocalRole::Member => u16::MAX,
+            LocalRole::Origin { .. } => {
                 let children = u16::try_from(self.children.len()).unwrap_or(u16::MAX);
                 self.config.root_slots.saturating_sub(children)
             }
@@ -215,11 +215,11 @@ impl Tree {
     /// stays until the newcomer is fed ([`Tree::on_child_opened`]). Otherwise it is dropped at once.
     fn replace(&mut self, now: Instant, cx: &mut Context<'_>, join: &Join, outranked: PeerId) {
         if self.free_root_slots() == 0 || !cx.slots.can_take(&join.peer) {
-            self.send_shed(outranked, vec![join.peer], ShedFor::Newcomer);
+            self.send_shed(outranked, vec![join.peer], ShedReason::Newcomer);
             self.end_child(cx, outranked, DetachReason::Shed, true);
         } else if let Some(child) = self.children.all.get_mut(&outranked) {
             let until = now + RESERVATION_TIMEOUT + SHED_TIMEOUT;
-            child.shed = Some(Shed { until, why: ShedFor::Newcomer });
+            child.shed = Some(Shed { until, why: ShedReason::Newcomer });
         }
         // A peer that another track sheds for lack of capacity gets no slot, not even a freed one.
         if !cx.slots.can_take(&join.peer) {

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use banyan_gossip::{PeerId, sort};
 
-use crate::{Context, ShedFor, machine::Tree};
+use crate::{Context, ShedReason, machine::Tree};
 
 /// The sort key of a child in a chain. The least comes first. The key has nothing that the moves change, such as a height.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ impl Tree {
             // If the tail has changed meanwhile, the preceding child will suggest the new one.
             let mut named = vec![self.tail_of(before), before];
             named.dedup();
-            self.shed_child(now, cx, place.peer, named, ShedFor::Link);
+            self.shed_child(now, cx, place.peer, named, ShedReason::Link);
             if !place.cannot_relay && !place.is_only_reserved {
                 before = place.peer;
             }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Instant};
 use banyan_gossip::{PeerId, sort, table::PeerTable};
 
 use super::rank::Ranked;
-use crate::{Context, ShedFor, machine::Tree, message::TRY_INSTEAD_MAX};
+use crate::{Context, ShedReason, machine::Tree, message::TRY_INSTEAD_MAX};
 
 impl Tree {
     /// Sheds `over` children, each to a planned place. The remaining and the shed children then form a subtree, in which
@@ -29,7 +29,7 @@ impl Tree {
         for child in going {
             if !child.open {
                 // A child with only a reservation gets no planned place, so no other child is sent to it.
-                self.shed_child(now, cx, child.peer, Vec::new(), ShedFor::Link);
+                self.shed_child(now, cx, child.peer, Vec::new(), ShedReason::Link);
                 continue;
             }
             // Prefer a place in the child's own site, then a place in this node's site, then any place.
@@ -38,7 +38,7 @@ impl Tree {
             if named.is_empty() {
                 named = self.fallback_parents(now, cx, child.peer);
             }
-            self.shed_child(now, cx, child.peer, named, ShedFor::Link);
+            self.shed_child(now, cx, child.peer, named, ShedReason::Link);
             places.add(level, &child);
         }
     }

@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{Load, ShedFor, Source};
+use crate::{Load, ShedReason, Source};
 
 /// A peer's request to become a child; see [`Message::Join`](crate::Message::Join).
 #[derive(Debug, Clone, Copy)]
@@ -91,7 +91,7 @@ enum Stage {
 struct Shed {
     /// Time at which the child is dropped.
     until: Instant,
-    why: ShedFor,
+    why: ShedReason,
 }
 
 impl Child {
@@ -103,13 +103,13 @@ impl Child {
         self.shed.is_none()
     }
 
-    fn is_shed_for(&self, why: ShedFor) -> bool {
+    fn is_shed_for(&self, why: ShedReason) -> bool {
         self.shed.is_some_and(|shed| shed.why == why)
     }
 
     /// Whether the child is shed, and gets only the bandwidth that its siblings leave.
     fn yields_bandwidth(&self) -> bool {
-        self.is_shed_for(ShedFor::Link) || self.is_shed_for(ShedFor::Newcomer)
+        self.is_shed_for(ShedReason::Link) || self.is_shed_for(ShedReason::Newcomer)
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -217,7 +217,7 @@ impl Children {
     }
 
     /// Cancels the shedding of up to `count` children that were shed for the reason `why`.
-    pub(crate) fn keep_shed_for(&mut self, why: ShedFor, count: usize) {
+    pub(crate) fn keep_shed_for(&mut self, why: ShedReason, count: usize) {
         for child in self.all.values_mut().filter(|child| child.is_shed_for(why)).take(count) {
             child.shed = None;
         }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use banyan_gossip::{PeerId, sort};
 
 use super::{Child, Shed, Stage};
-use crate::{Context, DetachReason, Event, Message, Output, ShedFor, config::SHED_TIMEOUT, machine::Tree};
+use crate::{Context, DetachReason, Event, Message, Output, ShedReason, config::SHED_TIMEOUT, machine::Tree};
 
 impl Tree {
     // --- Opening and ending ------------------------------------------------------------------
@@ -24,7 +24,7 @@ impl Tree {
         if let Some(outranked) = child.instead_of.take()
             && self.children.all.get(&outranked).is_some_and(|child| !child.stays())
         {
-            self.send_shed(outranked, vec![peer], ShedFor::Newcomer);
+            self.send_shed(outranked, vec![peer], ShedReason::Newcomer);
         }
         self.children.next_heartbeat.get_or_insert(now);
         self.push(Output::Serve { child: peer, ticket });
@@ -52,7 +52,7 @@ impl Tree {
         self.sites.forget_child(&peer);
         // Cancel the shedding of the child that this one was to replace.
         if let Some(outranked) = child.instead_of.and_then(|other| self.children.all.get_mut(&other))
-            && outranked.is_shed_for(ShedFor::Newcomer)
+            && outranked.is_shed_for(ShedReason::Newcomer)
         {
             outranked.shed = None;
         }
@@ -94,7 +94,7 @@ impl Tree {
             let Some(child) = self.children.all.get_mut(&peer) else { continue };
             if !child.is_open() {
                 self.end_child(cx, peer, DetachReason::Cancelled, true);
-            } else if is_last && child.is_shed_for(ShedFor::Link) {
+            } else if is_last && child.is_shed_for(ShedReason::Link) {
                 // A slow parent is better than none.
                 child.shed = None;
             } else {
@@ -112,7 +112,7 @@ impl Tree {
         cx: &mut Context<'_>,
         peer: PeerId,
         try_instead: Vec<PeerId>,
-        why: ShedFor,
+        why: ShedReason,
     ) {
         let shed = Shed { until: now + SHED_TIMEOUT, why };
         let Some(child) = self.children.all.get_mut(&peer) else {
@@ -123,13 +123,13 @@ impl Tree {
             return;
         }
         child.shed = Some(shed);
-        if why == ShedFor::Capacity {
+        if why == ShedReason::Capacity {
             cx.slots.shed(peer);
         }
         self.send_shed(peer, try_instead, why);
     }
 
-    pub(super) fn send_shed(&mut self, child: PeerId, try_instead: Vec<PeerId>, reason: ShedFor) {
+    pub(super) fn send_shed(&mut self, child: PeerId, try_instead: Vec<PeerId>, reason: ShedReason) {
         self.event(Event::ChildShed { child, to: try_instead.clone(), reason });
         self.send(child, Message::Shed { try_instead });
     }
@@ -140,7 +140,8 @@ impl Tree {
             let try_instead = self.try_instead(now, cx, peer);
             if let Some(child) = self.children.all.get_mut(&peer) {
                 // A child that was shed for capacity keeps that reason, because the slot pool counts such children.
-                let why = if child.is_shed_for(ShedFor::Capacity) { ShedFor::Capacity } else { ShedFor::Leaving };
+                let why =
+                    if child.is_shed_for(ShedReason::Capacity) { ShedReason::Capacity } else { ShedReason::Leaving };
                 child.shed = Some(Shed { until, why });
             }
             self.send(peer, Message::Shed { try_instead });
@@ -157,10 +158,10 @@ impl Tree {
         going.extend(staying.into_iter().take(usize::from(cx.slots.overflow())));
         for peer in going {
             let try_instead = self.try_instead(now, cx, peer);
-            self.shed_child(now, cx, peer, try_instead, ShedFor::Capacity);
+            self.shed_child(now, cx, peer, try_instead, ShedReason::Capacity);
         }
         for (peer, child) in &mut self.children.all {
-            if child.is_shed_for(ShedFor::Capacity) && (!cx.slots.is_shedding(peer) || cx.slots.excess_shed() > 0) {
+            if child.is_shed_for(ShedReason::Capacity) && (!cx.slots.is_shedding(peer) || cx.slots.excess_shed() > 0) {
                 child.shed = None;
                 cx.slots.unshed(peer);
             }

@@ -16,8 +16,8 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 
 use crate::{
-    Context, ShedFor,
-    machine::{Part, Tree},
+    Context, ShedReason,
+    machine::{LocalRole, Tree},
 };
 
 impl Tree {
@@ -55,7 +55,7 @@ impl Tree {
     /// Whether this node stays a leaf for now, because its link is much slower than the others.
     #[must_use]
     pub fn is_slow_member(&self) -> bool {
-        self.fit.slow_links.1 && self.part == Part::Member && self.is_weight_unknown()
+        self.fit.slow_links.1 && self.role == LocalRole::Member && self.is_weight_unknown()
     }
 
     /// Whether the link of `peer` is measured, and too slow for a relay: by the track's rate, or else compared with the others.
@@ -81,7 +81,7 @@ impl Tree {
         let surplus = self.children.staying().saturating_sub(self.cautious_max());
         let slow = self.children.peers().filter(|peer| self.children.stays(peer) && self.has_slow_link(cx, peer));
         for peer in slow.take(surplus.into()).collect::<Vec<_>>() {
-            self.shed_child(now, cx, peer, vec![relay], ShedFor::Newcomer);
+            self.shed_child(now, cx, peer, vec![relay], ShedReason::Newcomer);
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 
 use crate::{
-    Context, ShedFor,
+    Context, ShedReason,
     machine::{Tree, sites::is_beyond_site},
 };
 
@@ -26,7 +26,7 @@ impl Tree {
     pub(crate) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(parent) = self.parent() else { return };
         let Some(child) = self.child_to_pass_up(cx, &parent) else { return };
-        self.shed_child(now, cx, child, vec![parent], ShedFor::Link);
+        self.shed_child(now, cx, child, vec![parent], ShedReason::Link);
     }
 
     fn child_to_pass_up(&self, cx: &Context<'_>, parent: &PeerId) -> Option<PeerId> {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::{ChildLimit, Context, ShedFor, machine::Tree};
+use crate::{ChildLimit, Context, ShedReason, machine::Tree};
 
 impl Tree {
     /// The maximum number of children on this track. Both the uplink's bandwidth and the origin's limit apply.
@@ -43,7 +43,7 @@ impl Tree {
         let staying = self.children.staying();
         let most = self.children_max();
         if staying <= most {
-            return self.children.keep_shed_for(ShedFor::Link, usize::from(most - staying));
+            return self.children.keep_shed_for(ShedReason::Link, usize::from(most - staying));
         }
         if most == 1 && self.shape.is_chain() {
             self.shed_into_chain(now, cx);

@@ -6,8 +6,8 @@ use banyan_gossip::{PeerId, sort};
 
 use super::{IN_SITE_TIMEOUT, RETRY, has_site};
 use crate::{
-    Context, NotAsked,
-    candidates::{self, Chain, Constraints},
+    Context, ExclusionReason,
+    candidates::{self, Constraints, PathState},
     machine::{
         Tree,
         upstream::search::{Goal, Scope, Search},
@@ -104,7 +104,7 @@ impl Tree {
 
     fn is_unreachable(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
         let why = self.upstream.exclusions.of(now, cx.peers, peer);
-        cx.links.silent(peer) || why.is_some_and(|(why, _)| !matches!(why, NotAsked::Refused(_)))
+        cx.links.silent(peer) || why.is_some_and(|(why, _)| !matches!(why, ExclusionReason::Refused(_)))
     }
 
     /// The near peers that can relay and have an intact path to the origin, whether or not they have a free slot.
@@ -117,7 +117,9 @@ impl Tree {
             let feeders = self.attached_near(cx.peers, &self.me).filter(|(row, entry)| self.can_feed(row, entry));
             let others = feeders.map(|(row, _)| row.peer).filter(|peer| Some(*peer) != former);
             others
-                .filter(|peer| !self.is_unreachable(now, cx, peer) && candidates::chain(query, *peer) == Chain::Clean)
+                .filter(|peer| {
+                    !self.is_unreachable(now, cx, peer) && candidates::path_state(query, *peer) == PathState::Clean
+                })
                 .collect()
         })
     }

@@ -9,8 +9,8 @@ use banyan_gossip::{PeerId, sort, table::PeerTable};
 
 use super::order::Rank;
 use crate::{
-    Context, Event, Message, MoveReason, ShedFor,
-    candidates::{self, Chain, Constraints},
+    Context, Event, Message, MoveReason, ShedReason,
+    candidates::{self, Constraints, PathState},
     machine::{Tree, upstream::search::Goal},
 };
 
@@ -84,9 +84,9 @@ impl Tree {
             return None;
         }
         let constraints = Constraints { avoid: Some(child), ..Constraints::any(self.source?) };
-        match self.with_query(now, cx, constraints, |query| candidates::chain(query, entry)) {
-            Chain::Doubtful => None,
-            Chain::Clean | Chain::Below => Some(entry),
+        match self.with_query(now, cx, constraints, |query| candidates::path_state(query, entry)) {
+            PathState::Doubtful => None,
+            PathState::Clean | PathState::Below => Some(entry),
         }
     }
 
@@ -127,7 +127,7 @@ impl Tree {
         }
         let is_first = self.sites.redirected.insert(child, now).is_none();
         if is_first {
-            self.event(Event::ChildShed { child, to: vec![to], reason: ShedFor::Link });
+            self.event(Event::ChildShed { child, to: vec![to], reason: ShedReason::Link });
         }
         self.send(child, Message::Redirect { to });
         is_first

@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 
 use super::{
     Parent, Upstream,
-    exclusions::{NotAsked, SHORT_EXCLUSION},
+    exclusions::{ExclusionReason, SHORT_EXCLUSION},
     search::{Opening, Phase, Search},
 };
 use crate::{
@@ -57,7 +57,13 @@ impl Tree {
         }
         let referral = self.referral_in(cx, &from, &try_instead);
         let period = self.exclusion_after(&from, reason, referral.is_some());
-        self.upstream.exclusions.exclude_until_row_changes(now, cx.peers, from, period, NotAsked::Refused(reason));
+        self.upstream.exclusions.exclude_until_row_changes(
+            now,
+            cx.peers,
+            from,
+            period,
+            ExclusionReason::Refused(reason),
+        );
         let Some(search) = self.upstream.search.as_mut() else { return };
         // A late answer also tells whether the peer holds the needed object.
         match reason {
@@ -105,7 +111,7 @@ impl Tree {
         }
         if let Err(reason) = self.check_place(cx, &opening) {
             self.decline(cx, &opening, reason);
-            let why = NotAsked::Unusable(reason);
+            let why = ExclusionReason::Unusable(reason);
             self.upstream.exclusions.exclude_until_row_changes(now, cx.peers, opening.peer, REFUSAL_EXCLUSION, why);
             if expected == Expected::Now {
                 self.resume_search(now, cx);

@@ -6,7 +6,7 @@ use banyan_gossip::{PeerId, sort};
 
 use crate::{
     Context, Output, Source,
-    candidates::{self, Chain, Constraints},
+    candidates::{self, Constraints, PathState},
     config::{BACKUPS_WANTED, REFUSAL_EXCLUSION},
     machine::Tree,
 };
@@ -172,10 +172,10 @@ impl Tree {
             if is_grandparent && self.shape.is_tight() {
                 constraints.linked_only = false;
             }
-            match self.backup_chain(now, cx, constraints, peer) {
-                Some(Chain::Clean) => choice.clean.push(peer),
-                Some(Chain::Doubtful) => choice.doubtful.push(peer),
-                Some(Chain::Below) | None => {}
+            match self.backup_path_state(now, cx, constraints, peer) {
+                Some(PathState::Clean) => choice.clean.push(peer),
+                Some(PathState::Doubtful) => choice.doubtful.push(peer),
+                Some(PathState::Below) | None => {}
             }
         }
     }
@@ -189,13 +189,13 @@ impl Tree {
     }
 
     /// The state of a backup's path to the origin; `None` if the peer cannot be a backup.
-    fn backup_chain(
+    fn backup_path_state(
         &self,
         now: Instant,
         cx: &Context<'_>,
         constraints: Constraints<'_>,
         peer: PeerId,
-    ) -> Option<Chain> {
+    ) -> Option<PathState> {
         let unusable = peer == self.me
             || self.parent() == Some(peer)
             || self.children.contains(&peer)
@@ -215,7 +215,7 @@ impl Tree {
         if !fits {
             return None;
         }
-        Some(self.with_query(now, cx, constraints, |query| candidates::chain(query, peer)))
+        Some(self.with_query(now, cx, constraints, |query| candidates::path_state(query, peer)))
     }
 
     fn dial_backups(&mut self, now: Instant, cx: &Context<'_>, others: Vec<PeerId>) {

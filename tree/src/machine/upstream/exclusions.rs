@@ -16,7 +16,7 @@ pub(crate) struct Exclusions(BTreeMap<PeerId, Exclusion>);
 
 /// The reason why a peer is excluded for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotAsked {
+pub enum ExclusionReason {
     /// The peer refused.
     Refused(RefuseReason),
     /// The peer did not answer, or no link or stream to it came up.
@@ -28,16 +28,16 @@ pub enum NotAsked {
     /// The peer does not want to relay the track.
     Unwilling,
     /// The peer has passed on, or promised, objects that the origin has not published.
-    Lied,
+    Forged,
 }
 
-impl NotAsked {
+impl ExclusionReason {
     const fn is_misbehaviour(self) -> bool {
-        matches!(self, Self::Lied | Self::Lost(DetachReason::Withheld))
+        matches!(self, Self::Forged | Self::Lost(DetachReason::Withheld))
     }
 }
 
-impl fmt::Display for NotAsked {
+impl fmt::Display for ExclusionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(reason) => write!(f, "it refused: {reason}"),
@@ -45,7 +45,7 @@ impl fmt::Display for NotAsked {
             Self::Lost(reason) => write!(f, "it was the parent until a moment ago: {reason}"),
             Self::Unusable(reason) => write!(f, "its place did not fit: {reason}"),
             Self::Unwilling => f.write_str("it does not want to relay the track"),
-            Self::Lied => f.write_str("it was found to pass on what the origin has not published"),
+            Self::Forged => f.write_str("it was found to pass on what the origin has not published"),
         }
     }
 }
@@ -53,7 +53,7 @@ impl fmt::Display for NotAsked {
 /// The reason and the end of a peer's exclusion.
 #[derive(Debug, Clone, Copy)]
 struct Exclusion {
-    why: NotAsked,
+    why: ExclusionReason,
     until: Instant,
     /// The (incarnation, version) of the peer's row when it refused. A newer row ends the exclusion.
     row: Option<(u64, u64)>,
@@ -73,19 +73,23 @@ impl Exclusions {
         peers: &PeerTable,
         peer: PeerId,
         period: Duration,
-        why: NotAsked,
+        why: ExclusionReason,
     ) {
         self.insert(now, peer, Exclusion { why, until: now + period, row: row_version(peers, &peer) });
     }
 
     /// Excludes `peer` for `period`, whatever its row says.
-    pub(crate) fn exclude(&mut self, now: Instant, peer: PeerId, period: Duration, why: NotAsked) {
+    pub(crate) fn exclude(&mut self, now: Instant, peer: PeerId, period: Duration, why: ExclusionReason) {
         self.insert(now, peer, Exclusion { why, until: now + period, row: None });
     }
 
     fn insert(&mut self, now: Instant, peer: PeerId, exclusion: Exclusion) {
         // Do not replace an exclusion for forged data with a shorter one.
-        if self.0.get(&peer).is_some_and(|before| before.why == NotAsked::Lied && before.until > exclusion.until) {
+        if self
+            .0
+            .get(&peer)
+            .is_some_and(|before| before.why == ExclusionReason::Forged && before.until > exclusion.until)
+        {
             return;
         }
         if self.0.len() >= EXCLUSIONS_MAX {
@@ -97,7 +101,7 @@ impl Exclusions {
     }
 
     /// The reason for a peer's exclusion, and the time left.
-    pub(crate) fn of(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(NotAsked, Duration)> {
+    pub(crate) fn of(&self, now: Instant, peers: &PeerTable, peer: &PeerId) -> Option<(ExclusionReason, Duration)> {
         let exclusion = self.0.get(peer)?;
         if now >= exclusion.until || exclusion.row.is_some() && exclusion.row != row_version(peers, peer) {
             return None;
@@ -112,7 +116,7 @@ impl Exclusions {
 
     /// Ends the exclusion of a peer that was full.
     pub(super) fn forget_full(&mut self, peer: &PeerId) {
-        self.forget_if(peer, |exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full));
+        self.forget_if(peer, |exclusion| exclusion.why == ExclusionReason::Refused(RefuseReason::Full));
     }
 
     /// Ends the exclusion of a peer whose link works again, unless the peer has refused or misbehaved.
@@ -122,7 +126,7 @@ impl Exclusions {
 
     /// Ends the exclusions of peers that no longer held the needed object.
     pub(super) fn forget_all_behind(&mut self) {
-        self.0.retain(|_, exclusion| exclusion.why != NotAsked::Refused(RefuseReason::Behind));
+        self.0.retain(|_, exclusion| exclusion.why != ExclusionReason::Refused(RefuseReason::Behind));
     }
 
     fn forget_if(&mut self, peer: &PeerId, test: impl FnOnce(&Exclusion) -> bool) {

@@ -13,7 +13,7 @@ use crate::{
     Context, MoveReason, Source, State,
     candidates::{self, Constraints},
     config::{MOVE_GAIN, MOVE_INTERVAL, ONE_LEVEL_DELAY, STALLED_TIMEOUT, UPKEEP_INTERVAL},
-    machine::{Part, Tree},
+    machine::{LocalRole, Tree},
 };
 
 /// The timers of the upkeep.
@@ -111,7 +111,7 @@ impl Tree {
     }
 
     fn upkeep(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.part != Part::Member || self.leaving.is_some() || self.upstream.parent.is_none() {
+        if self.role != LocalRole::Member || self.leaving.is_some() || self.upstream.parent.is_none() {
             return;
         }
         self.refresh_backups(now, cx);
@@ -223,7 +223,7 @@ impl Tree {
     /// Called after every step. If this node's subtree is cut off from the origin, sets the time at which the node stops
     /// waiting for its topmost ancestor and seeks a parent itself.
     pub(crate) fn update_stall_timer(&mut self, now: Instant, cx: &Context<'_>) {
-        let waits = self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_some();
+        let waits = self.role == LocalRole::Member && self.leaving.is_none() && self.upstream.parent.is_some();
         let whole = self.state() == State::Attached && self.is_attached();
         if !waits || whole {
             self.moves.stalled = None;

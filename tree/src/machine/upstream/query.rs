@@ -7,7 +7,7 @@ use banyan_gossip::{PeerId, Role};
 use super::Upstream;
 use crate::{
     Context,
-    candidates::{self, Chain, Constraints, Eligibility, Query},
+    candidates::{self, Constraints, Eligibility, PathState, Query},
     machine::Tree,
 };
 
@@ -82,7 +82,9 @@ impl Tree {
         }
         let depth = entry.and_then(|entry| entry.depth).unwrap_or(0);
         self.with_query(now, cx, Constraints::any(source), |query| {
-            depth <= goal.deepest && query.has_room_below(depth) && candidates::chain(query, peer) != Chain::Below
+            depth <= goal.deepest
+                && query.has_room_below(depth)
+                && candidates::path_state(query, peer) != PathState::Below
         })
     }
 }

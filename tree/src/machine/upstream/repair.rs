@@ -9,7 +9,7 @@ use banyan_gossip::PeerId;
 
 use super::{
     Parent,
-    exclusions::{NotAsked, SHORT_EXCLUSION},
+    exclusions::{ExclusionReason, SHORT_EXCLUSION},
     search::Goal,
 };
 use crate::{Context, DetachReason, Event, MoveReason, RefuseReason, Source, machine::Tree};
@@ -21,7 +21,7 @@ const BROKEN_EXCLUSION: Duration = Duration::from_millis(200);
 /// no bandwidth for seconds.
 const SHED_OPEN_TIMEOUT: Duration = Duration::from_millis(200);
 /// Time for which a peer that has forged data is excluded.
-const LIAR_EXCLUSION: Duration = Duration::from_secs(600);
+const FORGER_EXCLUSION: Duration = Duration::from_secs(600);
 
 impl Tree {
     /// Ends the session with the parent and looks for another at once. The children stay.
@@ -37,7 +37,7 @@ impl Tree {
         match detach {
             DetachReason::Forged => {}
             DetachReason::LinkDown => {
-                self.upstream.exclusions.exclude(now, parent.peer, BROKEN_EXCLUSION, NotAsked::Lost(detach))
+                self.upstream.exclusions.exclude(now, parent.peer, BROKEN_EXCLUSION, ExclusionReason::Lost(detach))
             }
             // The peer is skipped while its link is silent, and is an ordinary candidate afterwards.
             DetachReason::Silent => self.upstream.given_up = Some((parent.peer, parent.ticket)),
@@ -46,7 +46,7 @@ impl Tree {
                 cx.peers,
                 parent.peer,
                 BROKEN_EXCLUSION,
-                NotAsked::Lost(detach),
+                ExclusionReason::Lost(detach),
             ),
         }
         let mut goal = Goal::needed(why);
@@ -117,8 +117,8 @@ impl Tree {
     }
 
     /// Excludes a peer that has forged data, and drops it as parent, candidate and backup.
-    pub(crate) fn on_lied(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
-        self.upstream.exclusions.exclude(now, peer, LIAR_EXCLUSION, NotAsked::Lied);
+    pub(crate) fn on_forged(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+        self.upstream.exclusions.exclude(now, peer, FORGER_EXCLUSION, ExclusionReason::Forged);
         self.on_backup_lost(now, peer);
         self.on_upstream_gone(now, cx, peer, DetachReason::Forged);
     }
@@ -198,7 +198,7 @@ impl Tree {
             }
             // The candidate will soon be repaired, and in a chain it has the only free place.
             if !attached {
-                let why = NotAsked::Refused(RefuseReason::Detached);
+                let why = ExclusionReason::Refused(RefuseReason::Detached);
                 self.upstream.exclusions.exclude_until_row_changes(now, cx.peers, from, SHORT_EXCLUSION, why);
             }
         }

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::{
-    exclusions::NotAsked,
+    exclusions::ExclusionReason,
     search::{Goal, HINTS_MAX, Opening, Phase, Search, TIMED_OUT_MAX},
 };
 use crate::{
     Context, DetachReason, Message, Output, StuckReason,
     config::{CONNECT_TIMEOUT, JOIN_TIMEOUT, REFUSAL_EXCLUSION, REPAIR_JOIN_TIMEOUT},
-    machine::{Part, Tree},
+    machine::{LocalRole, Tree},
 };
 
 /// Timeout for a link during a repair, or while many nodes may be dialling the same peer.
@@ -58,7 +58,7 @@ impl Tree {
 
     /// Whether this node wants a parent.
     pub(crate) fn may_seek(&self) -> bool {
-        self.part == Part::Member && self.leaving.is_none()
+        self.role == LocalRole::Member && self.leaving.is_none()
     }
 
     /// Cancels the search, and releases a slot that a candidate has reserved.
@@ -171,7 +171,7 @@ impl Tree {
         let phase = std::mem::replace(&mut search.phase, Phase::Waiting { until: now });
         if let Some(peer) = phase.peer() {
             search.last_failure = Some(StuckReason::Unreachable);
-            self.upstream.exclusions.exclude(now, peer, period, NotAsked::Unreachable);
+            self.upstream.exclusions.exclude(now, peer, period, ExclusionReason::Unreachable);
         }
         match phase {
             Phase::Waiting { .. } => {}

@@ -11,7 +11,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{exclusions::NotAsked, search::Goal};
+use super::{exclusions::ExclusionReason, search::Goal};
 use crate::{Context, DetachReason, Event, MoveReason, State, machine::Tree};
 
 /// Once the peer on trial has delivered an object, the parent has this long to deliver it too.
@@ -112,7 +112,7 @@ impl Tree {
     /// Called after every step: sets the deadline for suspecting an idle parent.
     pub(crate) fn update_trial_timer(&mut self, cx: &Context<'_>) {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
-        if !self.config.doubts
+        if !self.config.detects_withholding
             || !fed
             || self.upstream.is_searching()
             || !self.may_seek()
@@ -160,7 +160,7 @@ impl Tree {
     }
 
     /// Records that the stream with `ticket` has delivered objects up to `next`.
-    pub(crate) fn on_brought(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
+    pub(crate) fn on_delivered(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
         let of_parent = self.upstream.parent.as_ref().is_some_and(|parent| parent.ticket == ticket);
         let Some(opening) =
             self.upstream.opening_mut().filter(|opening| opening.trial.is_some() && next > opening.known)
@@ -191,7 +191,7 @@ impl Tree {
                 now,
                 parent,
                 WITHHOLDER_EXCLUDED_FOR,
-                NotAsked::Lost(DetachReason::Withheld),
+                ExclusionReason::Lost(DetachReason::Withheld),
             );
         }
         self.adopt_parent(now, cx);

@@ -13,7 +13,7 @@ const LISTED_MAX: usize = 16;
 
 /// The error for a name that does not identify exactly one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NotOne {
+pub enum NoUniqueMatch {
     /// No peer matches the name.
     Unknown,
     /// Several peers match; holds some of them.
@@ -24,8 +24,8 @@ pub enum NotOne {
 /// have the label, live peers are preferred, because a replaced machine stays in the table with its label.
 ///
 /// # Errors
-/// [`NotOne`].
-pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
+/// [`NoUniqueMatch`].
+pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NoUniqueMatch> {
     let ids: Vec<PeerId> = mesh.table().iter().map(|(_, row)| row.peer).chain([mesh.me()]).collect();
     let by_id = ids.iter().copied().filter(|peer| peer.to_string() == text);
     if let Some(result) = unique_match(mesh, by_id.collect()) {
@@ -36,7 +36,7 @@ pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
         return result;
     }
     let by_part = ids.iter().copied().filter(|peer| abbreviates(text, &peer.to_string()));
-    unique_match(mesh, by_part.collect()).unwrap_or(Err(NotOne::Unknown))
+    unique_match(mesh, by_part.collect()).unwrap_or(Err(NoUniqueMatch::Unknown))
 }
 
 /// Whether `text` is a long enough start or end of `id`.
@@ -60,7 +60,7 @@ fn liveness_rank(mesh: &Mesh, peer: &PeerId) -> u8 {
     }
 }
 
-fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
+fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NoUniqueMatch>> {
     sort::ascending(&mut peers);
     peers.dedup();
     match peers[..] {
@@ -68,7 +68,7 @@ fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, No
         [peer] => Some(Ok(peer)),
         _ => {
             let names = peers.iter().take(LISTED_MAX).map(|peer| inspect::name(mesh, peer));
-            Some(Err(NotOne::Ambiguous(names.collect())))
+            Some(Err(NoUniqueMatch::Ambiguous(names.collect())))
         }
     }
 }

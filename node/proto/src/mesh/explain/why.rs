@@ -8,7 +8,7 @@ use banyan_tree::{Context, Step, Verdict};
 
 use super::{
     inspect,
-    select::{self, NotOne},
+    select::{self, NoUniqueMatch},
 };
 use crate::{
     mesh::{Mesh, census::Query},
@@ -22,17 +22,17 @@ use crate::{
 /// Explains the track or peer that `what` names. The prefix `track:` or `peer:` selects the kind.
 ///
 /// # Errors
-/// [`NotOne`] if it names neither, or both.
-pub fn why(mesh: &Mesh, now: Instant, what: &str) -> Result<Why, NotOne> {
+/// [`NoUniqueMatch`] if it names neither, or both.
+pub fn why(mesh: &Mesh, now: Instant, what: &str) -> Result<Why, NoUniqueMatch> {
     if let Some(text) = what.strip_prefix("track:") {
-        return track_named(mesh, now, text).map(Why::Track).ok_or(NotOne::Unknown);
+        return track_named(mesh, now, text).map(Why::Track).ok_or(NoUniqueMatch::Unknown);
     }
     if let Some(text) = what.strip_prefix("peer:") {
         return select::peer(mesh, text).and_then(|peer| detail(mesh, now, &peer)).map(Why::Peer);
     }
     match (track_named(mesh, now, what), select::peer(mesh, what)) {
-        (Some(track), Err(NotOne::Unknown)) => Ok(Why::Track(track)),
-        (Some(_), Ok(peer)) => Err(NotOne::Ambiguous(vec![inspect::name(mesh, &peer)])),
+        (Some(track), Err(NoUniqueMatch::Unknown)) => Ok(Why::Track(track)),
+        (Some(_), Ok(peer)) => Err(NoUniqueMatch::Ambiguous(vec![inspect::name(mesh, &peer)])),
         (_, Err(error)) => Err(error),
         (None, Ok(peer)) => detail(mesh, now, &peer).map(Why::Peer),
     }
@@ -115,7 +115,7 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
         verdict: candidate.verdict.as_str().to_owned(),
         reason: candidate.verdict.to_string(),
         left_ms: match candidate.verdict {
-            Verdict::NotAsked(_, left) => Some(ms(left)),
+            Verdict::Excluded(_, left) => Some(ms(left)),
             _ => None,
         },
         depth: candidate.depth,
@@ -130,11 +130,11 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
 /// This node's view of `peer`. The driver fills in the events.
 ///
 /// # Errors
-/// [`NotOne::Unknown`] if its row is not known.
-pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, NotOne> {
+/// [`NoUniqueMatch::Unknown`] if its row is not known.
+pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, NoUniqueMatch> {
     let query = Query::Peer(*peer);
     let table = mesh.table_with_census(&query);
-    let (row, status) = table.row(peer).zip(table.status(peer)).ok_or(NotOne::Unknown)?;
+    let (row, status) = table.row(peer).zip(table.status(peer)).ok_or(NoUniqueMatch::Unknown)?;
     let suspicion = mesh.gossip.suspicion(peer).map(|suspicion| Suspicion {
         by: suspicion.accusers.iter().map(|peer| inspect::name(mesh, peer)).collect(),
         since_ms: ms(now.saturating_duration_since(suspicion.since)),

@@ -49,7 +49,7 @@ impl Bottleneck {
 impl Uplink {
     /// Updates the preference from a traffic sample of `tracks`, and acts on it.
     pub(super) fn watch_bottleneck(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
-        if !cx.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
+        if !cx.trees.of(tracks).any(|(_, tree)| tree.load().is_unpaced()) {
             self.bottleneck = Bottleneck::No;
             return;
         }

@@ -144,7 +144,7 @@ fn has_spare_places(tree: &Tree) -> bool {
     let load = tree.load();
     tree.state() != State::Origin
         && !load.is_light()
-        && !load.takes_all()
+        && !load.is_unpaced()
         && !load.full
         && load.tight_uplink().is_none()
 }

@@ -53,7 +53,7 @@ impl Context<'_> {
         let unpaced = traffic
             .tracks
             .iter()
-            .filter(move |carried| self.trees.get(&carried.track).is_some_and(|tree| tree.load().takes_all()));
+            .filter(move |carried| self.trees.get(&carried.track).is_some_and(|tree| tree.load().is_unpaced()));
         unpaced.flat_map(|carried| &carried.flows)
     }
 }

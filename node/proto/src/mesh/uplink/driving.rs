@@ -201,7 +201,7 @@ impl Mesh {
             arrived += carried.arrived;
             total.rate += rate;
             total.current += meter.current_rate(now);
-            total.wanted = total.wanted.saturating_add(if load.takes_all() { u64::MAX } else { load.rate });
+            total.wanted = total.wanted.saturating_add(if load.is_unpaced() { u64::MAX } else { load.rate });
         }
         if arrived > 0 { Some(total) } else { None }
     }

@@ -266,7 +266,7 @@ impl Uplink {
         let is_slow = cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().is_banned());
         for (((track, tree), of), fitting) in cx.trees.of(tracks).zip(&uses).zip(fitting) {
             let is_heavy_paced_relay =
-                tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
+                tree.state() != State::Origin && !tree.load().is_light() && !tree.load().is_unpaced();
             // For a peer without a parent, a slow relay is better than none.
             let may_be_limited = is_heavy_paced_relay && !of.wanted && !of.is_needed;
             let cannot_receive = tree.load().exceeds(self.capacity.downlink());
@@ -310,7 +310,7 @@ impl Uplink {
 /// The rate that a child needs on `track`; `None` if the track is unpaced or unknown.
 fn paced_rate(cx: &Context<'_>, track: &TrackName) -> Option<u64> {
     let load = cx.trees.get(track)?.load();
-    if load.takes_all() { None } else { Some(load.rate) }
+    if load.is_unpaced() { None } else { Some(load.rate) }
 }
 
 /// How the lag of `child` on `track` counts.
@@ -345,5 +345,5 @@ fn bytes_on_link(cx: &Context<'_>, traffic: &Traffic) -> u64 {
 /// which may be far from the origin.
 fn has_unpaced_backlog(cx: &Context<'_>, carried: &Carried) -> bool {
     let Some(tree) = cx.trees.get(&carried.track) else { return false };
-    tree.load().takes_all() && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
+    tree.load().is_unpaced() && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
 }

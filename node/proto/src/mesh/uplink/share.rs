@@ -62,8 +62,8 @@ impl Use {
         // The parent reports no rate until the origin has measured it.
         let rate = if load.rate > 0 { load.rate } else { seen };
         Self {
-            rate: if load.takes_all() { 0 } else { rate },
-            unpaced: if load.takes_all() { seen.saturating_mul(tree.staying().into()) } else { 0 },
+            rate: if load.is_unpaced() { 0 } else { rate },
+            unpaced: if load.is_unpaced() { seen.saturating_mul(tree.staying().into()) } else { 0 },
             staying: tree.staying(),
             least: u16::from(tree.state() == State::Origin),
             reliable: cx.mode(tree) == Some(Mode::Reliable),

@@ -76,7 +76,7 @@ impl Uplink {
             overloaded.insert(track.clone(), if due <= now { now + REPEAT_INTERVAL } else { due });
             let fits = deliverable_rate(cx, tree, own);
             if due <= now && fits < tree.load().rate {
-                self.actions.push(Action::Event(Event::TooMuch(track.clone(), tree.load().rate, fits)));
+                self.actions.push(Action::Event(Event::TrackTooFast(track.clone(), tree.load().rate, fits)));
             }
         }
         self.warnings.next_scan = Some(now + SCAN_INTERVAL);
@@ -94,7 +94,7 @@ fn followers<'a>(cx: &Context<'a>, tree: &Tree) -> Vec<(&'a Row, &'a TrackEntry)
 fn is_short_of_bandwidth(cx: &Context<'_>, tree: &Tree, own: u64) -> bool {
     let load = tree.load();
     !load.is_light()
-        && !load.takes_all()
+        && !load.is_unpaced()
         && (is_overbooked(&load, tree.children().count() as u64, own)
             || followers(cx, tree).iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry)))
 }

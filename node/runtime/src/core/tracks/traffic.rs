@@ -88,7 +88,7 @@ impl LocalTrack {
             let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
             let mut state = line.lock();
             state.set_path(self.has_remote_child(), tree.map_or(0, Tree::height));
-            state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
+            state.set_hurried(tree.is_some_and(|tree| tree.load().is_unpaced()));
             self.sampled = (line.epoch, state.weighed_bytes(), line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {

@@ -62,7 +62,8 @@ impl Core {
 
     fn report_brought(&mut self, now: Instant, track: &TrackName, brought: Vec<(u64, u64)>) {
         for (ticket, next) in brought {
-            self.mesh.handle_input(now, mesh::Input::Tree(track.clone(), banyan_tree::Input::Brought { ticket, next }));
+            self.mesh
+                .handle_input(now, mesh::Input::Tree(track.clone(), banyan_tree::Input::Delivered { ticket, next }));
         }
     }
 
