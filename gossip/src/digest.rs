@@ -31,11 +31,11 @@ impl TrackKey {
 
 /// The kind of entry in a digest: what it states about the peer and a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Said {
+pub enum Participation {
     /// The peer is in the track's tree.
-    Here = 0,
+    InTree = 0,
     /// The peer publishes the track, or has published it and still serves it.
-    Published = 1,
+    Publishes = 1,
 }
 
 /// A Bloom filter of a peer's tracks. Its length is 0, or a power of two from 32 to 1,024 bytes.
@@ -46,27 +46,27 @@ pub struct TrackDigest(#[serde(with = "serde_bytes")] Vec<u8>);
 impl TrackDigest {
     /// Builds a digest from pairs of a track's key and whether the peer publishes that track.
     pub fn new(tracks: impl Iterator<Item = (TrackKey, bool)> + Clone) -> Self {
-        let said = tracks.flat_map(|(key, published)| {
-            let published = if published { Some((key, Said::Published)) } else { None };
-            std::iter::once((key, Said::Here)).chain(published)
+        let entries = tracks.flat_map(|(key, published)| {
+            let published = if published { Some((key, Participation::Publishes)) } else { None };
+            std::iter::once((key, Participation::InTree)).chain(published)
         });
-        let bits = said.clone().count() * BITS_PER_ENTRY;
+        let bits = entries.clone().count() * BITS_PER_ENTRY;
         if bits == 0 {
             return Self::default();
         }
         let mut bytes = vec![0; bits.div_ceil(8).next_power_of_two().clamp(DIGEST_BYTES_MIN, DIGEST_BYTES_MAX)];
-        for bit in said.flat_map(|(key, said)| bits_of(key, said)) {
+        for bit in entries.flat_map(|(key, kind)| bits_of(key, kind)) {
             let bit = place(bit, &bytes);
             bytes[bit / 8] |= 1 << (bit % 8);
         }
         Self(bytes)
     }
 
-    /// Whether the filter may contain the statement `said` about the track `key`. There are no false negatives.
+    /// Whether the filter may contain an entry of this `kind` for the track `key`. There are no false negatives.
     #[must_use]
-    pub fn may_say(&self, key: TrackKey, said: Said) -> bool {
+    pub fn may_contain(&self, key: TrackKey, kind: Participation) -> bool {
         !self.0.is_empty()
-            && bits_of(key, said).all(|bit| {
+            && bits_of(key, kind).all(|bit| {
                 let bit = place(bit, &self.0);
                 self.0[bit / 8] & 1 << (bit % 8) != 0
             })
@@ -108,8 +108,8 @@ impl<'de> Deserialize<'de> for TrackDigest {
     }
 }
 
-fn bits_of(key: TrackKey, said: Said) -> impl Iterator<Item = u64> {
-    let hash = mix(said as u64, [key.0]);
+fn bits_of(key: TrackKey, kind: Participation) -> impl Iterator<Item = u64> {
+    let hash = mix(kind as u64, [key.0]);
     let start = hash >> 32;
     let step = hash & u64::from(u32::MAX) | 1;
     (0..PROBES).map(move |probe| start.wrapping_add(probe * step))
@@ -133,9 +133,9 @@ mod tests {
     #[test]
     fn few_questions_about_500_tracks_are_in_vain() {
         let digest = TrackDigest::new((0..500).map(|number| (key(number), true)));
-        for said in [Said::Here, Said::Published] {
-            assert!((0..500).all(|number| digest.may_say(key(number), said)));
-            let wrong = (1_000..11_000).filter(|number| digest.may_say(key(*number), said)).count();
+        for kind in [Participation::InTree, Participation::Publishes] {
+            assert!((0..500).all(|number| digest.may_contain(key(number), kind)));
+            let wrong = (1_000..11_000).filter(|number| digest.may_contain(key(*number), kind)).count();
             assert!(wrong < 350, "{wrong} of 10,000");
         }
     }
@@ -147,19 +147,19 @@ mod tests {
             let mut bytes = Vec::new();
             ciborium::into_writer(&serde_bytes::ByteBuf::from(vec![255; length]), &mut bytes).expect("written");
             let digest: TrackDigest = ciborium::from_reader(&bytes[..]).expect("read");
-            assert!(!digest.may_say(key(1), Said::Here), "{length}");
+            assert!(!digest.may_contain(key(1), Participation::InTree), "{length}");
         }
     }
 
     proptest! {
         #[test]
         fn what_was_said_stays_said_however_short_it_gets(tracks in proptest::collection::vec((any::<u32>(), any::<bool>()), 1..900)) {
-            let said = tracks.iter().map(|(number, published)| (key(*number), *published));
-            let mut digest = TrackDigest::new(said.clone());
+            let entries = tracks.iter().map(|(number, published)| (key(*number), *published));
+            let mut digest = TrackDigest::new(entries.clone());
             loop {
-                for (key, published) in said.clone() {
-                    prop_assert!(digest.may_say(key, Said::Here));
-                    prop_assert!(!published || digest.may_say(key, Said::Published));
+                for (key, published) in entries.clone() {
+                    prop_assert!(digest.may_contain(key, Participation::InTree));
+                    prop_assert!(!published || digest.may_contain(key, Participation::Publishes));
                 }
                 let mut bytes = Vec::new();
                 ciborium::into_writer(&digest, &mut bytes).expect("written");

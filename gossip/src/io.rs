@@ -172,7 +172,7 @@ pub enum Event {
         offence: Offence,
     },
     /// Another node uses this node's key, and therefore its id. The event is repeated at intervals while both nodes run.
-    Doubled,
+    DuplicateId,
 }
 
 /// A protocol violation that no honest node commits.

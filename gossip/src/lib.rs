@@ -36,7 +36,7 @@ pub mod table;
 
 pub use announcement::Announcement;
 pub use backoff::{Backoff, backoff};
-pub use digest::{DIGEST_BYTES_MAX, Said, TrackDigest, TrackKey};
+pub use digest::{DIGEST_BYTES_MAX, Participation, TrackDigest, TrackKey};
 pub use gossip::Gossip;
 pub use id::PeerId;
 pub use io::{Applied, Config, Event, Input, LocalPeer, Offence, Output};

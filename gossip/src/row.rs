@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Label, PeerId, Said, TrackDigest, TrackKey, TrackName};
+use crate::{Label, Participation, PeerId, TrackDigest, TrackKey, TrackName};
 
 /// Largest encoded row, in bytes.
 pub const ROW_BYTES_MAX: usize = 4096;
@@ -189,13 +189,13 @@ impl Row {
     /// Whether the peer is in `track` according to its row, or may be in it according to its digest.
     #[must_use]
     pub fn may_have(&self, track: &TrackName) -> bool {
-        self.tracks.contains_key(track) || self.may_say(TrackKey::of(track), Said::Here)
+        self.tracks.contains_key(track) || self.may_contain(TrackKey::of(track), Participation::InTree)
     }
 
-    /// Whether the row's digest may contain the statement `said` about `track`.
+    /// Whether the row's digest may contain an entry of this `kind` for `track`.
     #[must_use]
-    pub fn may_say(&self, track: TrackKey, said: Said) -> bool {
-        self.more.may_say(track, said)
+    pub fn may_contain(&self, track: TrackKey, kind: Participation) -> bool {
+        self.more.may_contain(track, kind)
     }
 
     /// Whether the peer has more tracks than fit into its row.

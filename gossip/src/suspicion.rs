@@ -27,13 +27,18 @@ pub struct SuspicionConfig {
     pub confirmations: u32,
     /// A node that only heard of the suspicion waits longer, by a random 1 to 2 times this value.
     /// Otherwise all nodes would declare the death at the same time.
-    pub hearsay: Duration,
+    pub secondhand_delay: Duration,
 }
 
 impl SuspicionConfig {
     /// The same settings with all timeouts multiplied by `factor`.
     pub(crate) fn slowed(self, factor: u32) -> Self {
-        Self { min: self.min * factor, max: self.max * factor, hearsay: self.hearsay * factor, ..self }
+        Self {
+            min: self.min * factor,
+            max: self.max * factor,
+            secondhand_delay: self.secondhand_delay * factor,
+            ..self
+        }
     }
 }
 
@@ -43,7 +48,7 @@ impl Default for SuspicionConfig {
             min: Duration::from_secs(1),
             max: Duration::from_secs(4),
             confirmations: 2,
-            hearsay: Duration::from_secs(1),
+            secondhand_delay: Duration::from_secs(1),
         }
     }
 }
@@ -61,7 +66,7 @@ struct Suspicion {
     cleared: bool,
     since: Instant,
     /// The extra wait that applies if this node only heard of the suspicion from others.
-    hearsay: Duration,
+    secondhand_delay: Duration,
     deadline: Instant,
 }
 
@@ -118,7 +123,7 @@ impl Suspicions {
             own,
             cleared: false,
             since: now,
-            hearsay: config.hearsay.mul_f64(1.0 + rng.f64()),
+            secondhand_delay: config.secondhand_delay.mul_f64(1.0 + rng.f64()),
             deadline: now,
         });
         let enough = suspicion.accusers.len() > config.confirmations as usize;
@@ -214,7 +219,7 @@ fn patience(config: &SuspicionConfig, suspicion: &Suspicion) -> Duration {
     let confirmed = suspicion.accusers.len().saturating_sub(1) as f64;
     let share = ((confirmed + 1.0).ln() / (f64::from(config.confirmations) + 1.0).ln()).min(1.0);
     let waited = config.max - config.max.saturating_sub(config.min).mul_f64(share);
-    if suspicion.own { waited } else { waited + suspicion.hearsay }
+    if suspicion.own { waited } else { waited + suspicion.secondhand_delay }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ const RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Evidence of a duplicate id: a second node uses this node's key.
 #[derive(Debug, Default)]
-pub(super) struct Double {
+pub(super) struct DuplicateId {
     /// The number of unknown rows that made this node raise its incarnation.
     rows: u32,
     last_raise: Option<Instant>,
@@ -20,20 +20,21 @@ pub(super) struct Double {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Verdict {
     /// Whether to raise this node's incarnation above that of the row.
-    pub(super) outbid: bool,
+    pub(super) raises_incarnation: bool,
     /// Whether to report that another node has the same key.
-    pub(super) double: bool,
+    pub(super) is_duplicate: bool,
 }
 
-impl Double {
+impl DuplicateId {
     /// Records a row with this node's id that this node has not written, and returns how to react.
     pub(super) fn note(&mut self, now: Instant) -> Verdict {
-        let double = self.rows >= UNKNOWN_ROWS_MAX;
-        let outbid = !double || self.last_raise.is_none_or(|at| now.saturating_duration_since(at) >= RAISE_INTERVAL);
-        if outbid {
+        let is_duplicate = self.rows >= UNKNOWN_ROWS_MAX;
+        let raises_incarnation =
+            !is_duplicate || self.last_raise.is_none_or(|at| now.saturating_duration_since(at) >= RAISE_INTERVAL);
+        if raises_incarnation {
             self.rows = self.rows.saturating_add(1);
-            self.last_raise = if double { Some(now) } else { None };
+            self.last_raise = if is_duplicate { Some(now) } else { None };
         }
-        Verdict { outbid, double: double && outbid }
+        Verdict { raises_incarnation, is_duplicate: is_duplicate && raises_incarnation }
     }
 }

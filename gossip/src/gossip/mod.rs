@@ -31,9 +31,9 @@ mod versions;
 mod view;
 mod wanted;
 
-use duplicate_id::Double;
+use duplicate_id::DuplicateId;
 use liveness::Health;
-use push::{News, Push, mark};
+use push::{Push, QueuedOp, id_hash};
 use rates::{Rates, Tokens};
 use recently_forwarded::RecentlyForwarded;
 use user_events::UserEvents;
@@ -69,7 +69,7 @@ pub struct Gossip {
     comparisons: Tokens,
     /// The newest known versions of the peers that are not in the table.
     outside: Versions,
-    lately: RecentlyForwarded,
+    recently_forwarded: RecentlyForwarded,
     /// Hashes of the suspicions that this node has forwarded about peers that are not in the table.
     forwarded_suspicions: Recent,
     /// The tombstones that this node has removed.
@@ -77,7 +77,7 @@ pub struct Gossip {
     user_events: UserEvents,
     wanted: Wanted,
     offences: Offences,
-    double: Double,
+    duplicate_id: DuplicateId,
     outputs: VecDeque<Output>,
 }
 
@@ -125,13 +125,13 @@ impl Gossip {
             rates: Rates::new(salt),
             comparisons: Tokens::new(now, COMPARISON_RATE),
             outside: Versions::new(salt),
-            lately: RecentlyForwarded::default(),
+            recently_forwarded: RecentlyForwarded::default(),
             forwarded_suspicions: Recent::default(),
             swept: Recent::default(),
             user_events: UserEvents::new(now, salt),
             wanted: Wanted::default(),
             offences: Offences::default(),
-            double: Double::default(),
+            duplicate_id: DuplicateId::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -197,8 +197,8 @@ impl Gossip {
 
     /// Records the track entries that `peer` has reported for tracks that its row does not list. `peer` may be this node.
     /// An entry of `None` means that the peer is not in that track.
-    pub fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) {
-        self.table.take_parts(now, peer, parts);
+    pub fn merge_unlisted(&mut self, now: Instant, peer: PeerId, unlisted: &[(TrackName, Option<TrackEntry>)]) {
+        self.table.merge_unlisted(now, peer, unlisted);
     }
 
     /// The changes of the table since the last call; `None` if they were not recorded. The next ones are recorded if
@@ -267,7 +267,7 @@ impl Gossip {
         if self.sweep_at <= now {
             self.sweep_at = now + SWEEP_INTERVAL;
             self.sweep_tombstones(now);
-            self.lately.expire(now, self.config.table_rows_max);
+            self.recently_forwarded.expire(now, self.config.table_rows_max);
         }
         self.publish_if_due(now);
         self.push_if_due(now);
@@ -316,11 +316,13 @@ impl Gossip {
     fn answer_digest(&mut self, now: Instant, digest: &Digest) -> Vec<Message> {
         let mut answers = self.shared(now).answer_digest(digest);
         let outside = digest.entries.iter().filter(|entry| self.table.entry(&entry.0).is_none());
-        answers.extend(ops_messages(outside.filter_map(|entry| self.lately.newer_than(entry)).cloned().collect()));
+        answers.extend(ops_messages(
+            outside.filter_map(|entry| self.recently_forwarded.newer_than(entry)).cloned().collect(),
+        ));
         // Add the recently forwarded ops only if the digest opens a comparison of a full table. Adding them to every answer would
         // make the exchange endless.
         if digest.full && digest.reply && digest.buckets.is_some() {
-            answers.extend(self.lately.digests());
+            answers.extend(self.recently_forwarded.digests());
         }
         answers
     }
@@ -430,14 +432,14 @@ impl Gossip {
 
     fn queue_push(&mut self, now: Instant, signed: &SignedOp) {
         if self.is_full() {
-            self.lately.note(now, signed, self.config.table_rows_max);
+            self.recently_forwarded.note(now, signed, self.config.table_rows_max);
         }
         if let Some(op) = signed.op() {
             let id = op.id();
             self.push.queue(
                 now,
                 self.config.coalesce,
-                News { author: id.author, mark: mark(self.salt, &id), op: signed.clone() },
+                QueuedOp { author: id.author, id_hash: id_hash(self.salt, &id), op: signed.clone() },
             );
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeMap, time::Instant};
 
-use super::{Gossip, push::mark};
+use super::{Gossip, push::id_hash};
 use crate::{
     PeerId, Presence, Row,
     io::{Applied, Event, Offence, Output},
@@ -16,7 +16,7 @@ impl Gossip {
     /// Applies an op, and forwards it if it is new.
     pub fn apply(&mut self, now: Instant, from: Option<PeerId>, signed: SignedOp) -> Applied {
         match signed.read() {
-            Ok(op) => self.apply_marked(now, from, op, &signed, mark(self.salt, &op.id())),
+            Ok(op) => self.apply_hashed(now, from, op, &signed, id_hash(self.salt, &op.id())),
             Err(reason) => Applied::Rejected(reason),
         }
     }
@@ -26,21 +26,21 @@ impl Gossip {
         // Prefetch: the state for these ops is scattered in memory, and consecutive lookups overlap their cache misses.
         // Without this, a simulation of a thousand nodes takes 7 % longer.
         let readable = ops.iter().filter_map(|signed| Some((signed, signed.op()?)));
-        let mut marked: Vec<_> = readable.map(|(signed, op)| (signed, op, mark(self.salt, &op.id()))).collect();
+        let mut hashed: Vec<_> = readable.map(|(signed, op)| (signed, op, id_hash(self.salt, &op.id()))).collect();
         let full = self.is_full();
-        let known = marked.iter().filter(|(_, op, mark)| {
-            self.push.has_seen_op(*mark)
+        let known = hashed.iter().filter(|(_, op, id_hash)| {
+            self.push.has_seen_op(*id_hash)
                 || full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author)
         });
         std::hint::black_box(known.count());
-        self.put_deaths_first(&mut marked);
+        self.put_deaths_first(&mut hashed);
         // If the death of an unknown peer is not stored, its row is not stored either.
         let mut unkept = BTreeMap::new();
-        for (signed, op, mark) in marked {
+        for (signed, op, id_hash) in hashed {
             if matches!(op, Op::Row(row) if unkept.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
                 continue;
             }
-            let applied = self.apply_marked(now, Some(from), op, signed, mark);
+            let applied = self.apply_hashed(now, Some(from), op, signed, id_hash);
             if applied == Applied::Rejected(Reason::BadSignature) {
                 // Skip the rest of a message that contains a forged op.
                 break;
@@ -54,11 +54,11 @@ impl Gossip {
     }
 
     /// Moves the death of each unknown peer ahead of its row, so that the peer does not appear to join.
-    fn put_deaths_first(&self, marked: &mut [(&SignedOp, &Op, u64)]) {
-        for at in 1..marked.len() {
-            let (before, op) = (marked[at - 1].1, marked[at].1);
+    fn put_deaths_first(&self, hashed: &mut [(&SignedOp, &Op, u64)]) {
+        for at in 1..hashed.len() {
+            let (before, op) = (hashed[at - 1].1, hashed[at].1);
             if self.is_death_of_stranger(op) && subject(before) == subject(op) {
-                marked.swap(at - 1, at);
+                hashed.swap(at - 1, at);
             }
         }
     }
@@ -69,9 +69,16 @@ impl Gossip {
         self.table.entry(&claim.suspect).is_none() && !self.push.is_linked(&claim.suspect)
     }
 
-    fn apply_marked(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp, mark: u64) -> Applied {
+    fn apply_hashed(
+        &mut self,
+        now: Instant,
+        from: Option<PeerId>,
+        op: &Op,
+        signed: &SignedOp,
+        id_hash: u64,
+    ) -> Applied {
         let author = op.id().author;
-        let applied = if self.is_copy(from, op, mark) {
+        let applied = if self.is_copy(from, op, id_hash) {
             Applied::AlreadySeen
         } else {
             self.verify_and_apply(now, from, op, signed)
@@ -80,16 +87,16 @@ impl Gossip {
             self.note_offence(now, from, author, reason);
         }
         if let Some(from) = from {
-            self.prune_or_graft(now, from, &author, mark, applied);
+            self.prune_or_graft(now, from, &author, id_hash, applied);
         }
         applied
     }
 
-    /// Whether `op` was seen a moment ago; `mark` is the hash of its id. Most incoming ops are duplicates, and most of those stop
+    /// Whether `op` was seen a moment ago; `id_hash` is the hash of its id. Most incoming ops are duplicates, and most of those stop
     /// here. An op that comes directly from its author, was asked for, or has room now is always checked: a full table may have
     /// seen the row before without storing it.
-    fn is_copy(&self, from: Option<PeerId>, op: &Op, mark: u64) -> bool {
-        if from == Some(op.id().author) || !self.push.has_seen_op(mark) {
+    fn is_copy(&self, from: Option<PeerId>, op: &Op, id_hash: u64) -> bool {
+        if from == Some(op.id().author) || !self.push.has_seen_op(id_hash) {
             return false;
         }
         !matches!(op, Op::Row(row) if self.is_requested_origin(row) || self.has_room_at_last(row))
@@ -110,12 +117,12 @@ impl Gossip {
 
     /// Prunes the link to `from` if enough other links delivered the op first. Grafts (un-prunes) a pruned link that
     /// delivers a new op in a table comparison, because the feeds have evidently missed that op.
-    fn prune_or_graft(&mut self, now: Instant, from: PeerId, author: &PeerId, mark: u64, applied: Applied) {
+    fn prune_or_graft(&mut self, now: Instant, from: PeerId, author: &PeerId, id_hash: u64, applied: Applied) {
         match applied {
-            Applied::Applied if self.push.on_new_op(now, &from, author, mark) => self.graft(from),
+            Applied::Applied if self.push.on_new_op(now, &from, author, id_hash) => self.graft(from),
             Applied::AlreadySeen | Applied::Stale => {
                 let feeds = self.feeds_before_prune(&from, author);
-                if self.push.on_duplicate(now, &from, author, mark, feeds) {
+                if self.push.on_duplicate(now, &from, author, id_hash, feeds) {
                     self.send(from, Message::Prune);
                 }
             }
@@ -156,11 +163,11 @@ impl Gossip {
         match op {
             _ if outside => self.apply_outside(now, op, signed),
             Op::Row(row) if row.peer == self.me => {
-                let verdict = self.double.note(now);
-                if verdict.double {
-                    self.event(Event::Doubled);
+                let verdict = self.duplicate_id.note(now);
+                if verdict.is_duplicate {
+                    self.event(Event::DuplicateId);
                 }
-                if !verdict.outbid {
+                if !verdict.raises_incarnation {
                     return Applied::Stale;
                 }
                 self.raise_incarnation(now, row.incarnation);
@@ -196,7 +203,7 @@ impl Gossip {
     pub(super) fn sweep_tombstones(&mut self, now: Instant) {
         let removed = self.table.forget(now, self.config.tombstone_life);
         for (peer, incarnation) in &removed {
-            self.swept.insert(self.tombstone_mark(peer, *incarnation));
+            self.swept.insert(self.tombstone_hash(peer, *incarnation));
         }
         if !removed.is_empty() {
             // A removed peer may return with the same row, which must not be dropped as a duplicate.
@@ -207,10 +214,10 @@ impl Gossip {
     /// Whether `op` would bring back a tombstone that this node has removed. Each node counts a tombstone's age from when it
     /// got it, so nodes that have started at different times would otherwise hand it to each other for ever.
     fn is_swept(&self, op: &Op) -> bool {
-        ended_by(op).is_some_and(|incarnation| self.swept.contains(self.tombstone_mark(subject(op), incarnation)))
+        ended_by(op).is_some_and(|incarnation| self.swept.contains(self.tombstone_hash(subject(op), incarnation)))
     }
 
-    fn tombstone_mark(&self, peer: &PeerId, incarnation: u64) -> u64 {
+    fn tombstone_hash(&self, peer: &PeerId, incarnation: u64) -> u64 {
         mix(mix_peer(self.salt, peer), [incarnation])
     }
 

@@ -32,10 +32,10 @@ const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// The push state of one link. The two directions are independent.
 #[derive(Debug, Default)]
 struct Link {
-    /// The link's bit in the masks of [`Heard`]. Links beyond the first 64 have 0, and their deliveries are not recorded.
-    seat: u64,
+    /// The link's bit in the masks of [`Deliveries`]. Links beyond the first 64 have 0, and their deliveries are not recorded.
+    bit: u64,
     /// Whether the peer has pruned this node. If so, it gets at most the ops that this node authors.
-    silenced: bool,
+    pruned_by_peer: bool,
     /// Time at which this node pruned the peer.
     pruned: Option<Instant>,
     /// Whether the link is a [chosen feed](super::feeds). Such a link is never pruned.
@@ -46,10 +46,10 @@ struct Link {
 
 /// An op that is queued for sending.
 #[derive(Debug)]
-pub(super) struct News {
+pub(super) struct QueuedOp {
     pub(super) author: PeerId,
-    /// The hash of the op's id; see [`mark`].
-    pub(super) mark: u64,
+    /// The hash of the op's id; see [`id_hash`].
+    pub(super) id_hash: u64,
     pub(super) op: SignedOp,
 }
 
@@ -63,11 +63,11 @@ pub(super) struct Push {
     /// The peer of this node's first link (usually a bootstrap node), until another link has replaced it as a feed.
     introducer: Option<PeerId>,
     /// Ops that have not been sent to any link yet.
-    pending: VecDeque<News>,
+    pending: VecDeque<QueuedOp>,
     /// Ops that have not been sent to the delayed links yet.
-    delayed: VecDeque<News>,
+    delayed: VecDeque<QueuedOp>,
     delayed_until: Option<Instant>,
-    heard: Heard,
+    deliveries: Deliveries,
     due: Option<Instant>,
     last_push: Option<Instant>,
 }
@@ -79,11 +79,11 @@ impl Push {
         if self.links.is_empty() {
             self.introducer = Some(peer);
         }
-        let taken = self.links.values().fold(0, |taken, link| taken | link.seat);
-        let seat = 1u64.checked_shl(taken.trailing_ones()).unwrap_or(0);
+        let taken = self.links.values().fold(0, |taken, link| taken | link.bit);
+        let bit = 1u64.checked_shl(taken.trailing_ones()).unwrap_or(0);
         let prompt = self.links.values().filter(|link| link.prompt).count() < PROMPT_MAX;
-        self.links.insert(peer, Link { seat, prompt, ..Link::default() });
-        self.feeding |= seat;
+        self.links.insert(peer, Link { bit, prompt, ..Link::default() });
+        self.feeding |= bit;
     }
 
     /// Removes the link to `peer`. Returns whether it existed.
@@ -91,8 +91,8 @@ impl Push {
         let Some(link) = self.links.remove(peer) else {
             return false;
         };
-        self.feeding &= !link.seat;
-        self.heard.forget(link.seat);
+        self.feeding &= !link.bit;
+        self.deliveries.forget(link.bit);
         true
     }
 
@@ -109,34 +109,34 @@ impl Push {
     /// Handles a prune from `peer`: stops forwarding other nodes' ops to it.
     pub(super) fn on_prune(&mut self, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
-            link.silenced = true;
+            link.pruned_by_peer = true;
         }
     }
 
     /// Handles a graft from `peer`: forwards all ops to it again. Returns whether the peer had pruned this node.
     pub(super) fn on_graft(&mut self, peer: &PeerId) -> bool {
-        self.links.get_mut(peer).is_some_and(|link| std::mem::take(&mut link.silenced))
+        self.links.get_mut(peer).is_some_and(|link| std::mem::take(&mut link.pruned_by_peer))
     }
 
-    /// Whether the op with the hash `mark` was recently received and applied.
-    pub(super) fn has_seen_op(&self, mark: u64) -> bool {
-        self.heard.delivered_by(mark).is_some()
+    /// Whether the op with the hash `id_hash` was recently received and applied.
+    pub(super) fn has_seen_op(&self, id_hash: u64) -> bool {
+        self.deliveries.delivered_by(id_hash).is_some()
     }
 
     /// Clears the cache of recently received ops.
     pub(super) fn clear_seen_ops(&mut self) {
-        self.heard.places.fill((0, 0));
+        self.deliveries.places.fill((0, 0));
     }
 
     /// Records that `from` delivered a new op.
     /// Returns `true` if that link was pruned longer than `IN_FLIGHT` ago: the feeds have then missed the op.
-    pub(super) fn on_new_op(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
-        self.heard.insert(mark);
+    pub(super) fn on_new_op(&mut self, now: Instant, from: &PeerId, author: &PeerId, id_hash: u64) -> bool {
+        self.deliveries.insert(id_hash);
         if author == from {
             return false;
         }
         let Some(link) = self.links.get(from) else { return false };
-        self.heard.record_delivery(mark, link.seat);
+        self.deliveries.record_delivery(id_hash, link.bit);
         link.pruned.is_some_and(|at| now.saturating_duration_since(at) > IN_FLIGHT)
     }
 
@@ -147,14 +147,14 @@ impl Push {
         now: Instant,
         from: &PeerId,
         author: &PeerId,
-        mark: u64,
+        id_hash: u64,
         feeds: usize,
     ) -> bool {
         if author == from {
             return false;
         }
         let Some(link) = self.links.get(from) else { return false };
-        let before = self.heard.record_delivery(mark, link.seat) & self.feeding & !link.seat;
+        let before = self.deliveries.record_delivery(id_hash, link.bit) & self.feeding & !link.bit;
         let prune = link.pruned.is_none() && !link.kept && before.count_ones() as usize >= feeds;
         if prune {
             self.prune(now, from);
@@ -196,14 +196,14 @@ impl Push {
     }
 
     pub(super) fn is_pruned_both_ways(&self, peer: &PeerId) -> bool {
-        self.links.get(peer).is_some_and(|link| link.silenced && link.pruned.is_some())
+        self.links.get(peer).is_some_and(|link| link.pruned_by_peer && link.pruned.is_some())
     }
 
     /// Marks the link to `peer` as pruned by this node.
     pub(super) fn prune(&mut self, now: Instant, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             link.pruned = Some(now);
-            self.feeding &= !link.seat;
+            self.feeding &= !link.bit;
         }
     }
 
@@ -211,7 +211,7 @@ impl Push {
     pub(super) fn graft(&mut self, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {
             link.pruned = None;
-            self.feeding |= link.seat;
+            self.feeding |= link.bit;
         }
     }
 
@@ -225,11 +225,11 @@ impl Push {
     // --- Outgoing ops ------------------------------------------------------------------------
 
     /// Queues an op. It is due at once if `coalesce` has passed since the last push; otherwise it is batched with later ops.
-    pub(super) fn queue(&mut self, now: Instant, coalesce: Duration, news: News) {
+    pub(super) fn queue(&mut self, now: Instant, coalesce: Duration, queued: QueuedOp) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
         }
-        self.pending.push_back(news);
+        self.pending.push_back(queued);
         let earliest = self.last_push.map_or(now, |last| (last + coalesce).max(now));
         self.due.get_or_insert(earliest);
     }
@@ -287,17 +287,19 @@ impl Push {
     /// Builds a batch from `news` for each prompt link or, if `prompt` is false, for each delayed link.
     fn batches<'a>(
         &self,
-        news: &VecDeque<News>,
+        news: &VecDeque<QueuedOp>,
         me: &PeerId,
         prompt: bool,
         far_site: &impl Fn(&PeerId) -> Option<&'a str>,
     ) -> Vec<(PeerId, Vec<SignedOp>)> {
-        let brought: Vec<u64> = news.iter().map(|news| self.heard.delivered_by(news.mark).unwrap_or(0)).collect();
+        let delivered_by: Vec<u64> =
+            news.iter().map(|news| self.deliveries.delivered_by(news.id_hash).unwrap_or(0)).collect();
         let own = news.iter().any(|news| news.author == *me);
         // The far sites that get this node's own ops over another link anyway.
         let mut reached = BTreeSet::new();
         for (peer, link) in &self.links {
-            let is_sure = if prompt { link.prompt && !link.silenced } else { link.prompt || !link.silenced };
+            let is_sure =
+                if prompt { link.prompt && !link.pruned_by_peer } else { link.prompt || !link.pruned_by_peer };
             if own && is_sure {
                 reached.extend(far_site(peer));
             }
@@ -305,12 +307,13 @@ impl Push {
         let mut batches = Vec::new();
         for (peer, link) in self.links.iter().filter(|(_, link)| link.prompt == prompt) {
             // A peer that has pruned this node gets only its own ops, and only one such peer of each far site does.
-            if link.silenced && (!own || far_site(peer).is_some_and(|site| !reached.insert(site))) {
+            if link.pruned_by_peer && (!own || far_site(peer).is_some_and(|site| !reached.insert(site))) {
                 continue;
             }
             let mut batch = Vec::new();
-            for (news, brought) in news.iter().zip(&brought) {
-                if news.author == *me || (!link.silenced && news.author != *peer && brought & link.seat == 0) {
+            for (news, delivered_by) in news.iter().zip(&delivered_by) {
+                if news.author == *me || (!link.pruned_by_peer && news.author != *peer && delivered_by & link.bit == 0)
+                {
                     batch.push(news.op.clone());
                 }
             }
@@ -324,8 +327,8 @@ impl Push {
     /// Chooses the prompt links anew, preferring peers that have not pruned this node. Called when no op is queued.
     fn choose_prompt(&mut self) {
         let mut places = PROMPT_MAX;
-        for silenced in [false, true] {
-            for link in self.links.values_mut().filter(|link| link.silenced == silenced) {
+        for pruned_by_peer in [false, true] {
+            for link in self.links.values_mut().filter(|link| link.pruned_by_peer == pruned_by_peer) {
                 link.prompt = places > 0;
                 places = places.saturating_sub(1);
             }
@@ -334,7 +337,7 @@ impl Push {
 }
 
 /// Drops each queued row for which `news` has a later row of the same author.
-fn newest(news: VecDeque<News>) -> VecDeque<News> {
+fn newest(news: VecDeque<QueuedOp>) -> VecDeque<QueuedOp> {
     let mut authors = BTreeSet::new();
     let mut kept = VecDeque::new();
     for news in news.into_iter().rev() {
@@ -347,44 +350,44 @@ fn newest(news: VecDeque<News>) -> VecDeque<News> {
 
 /// A cache of the links that delivered each recent op. A later op may evict an entry, which costs at most a redundant copy.
 #[derive(Debug, Default)]
-struct Heard {
+struct Deliveries {
     /// Pairs of an op's hash and a mask of links, indexed by the hash. Allocated at the first op.
     places: Vec<(u64, u64)>,
 }
 
-impl Heard {
-    fn insert(&mut self, mark: u64) {
+impl Deliveries {
+    fn insert(&mut self, id_hash: u64) {
         self.places.resize(SEEN_OPS_MAX, (0, 0));
-        self.places[place(mark)] = (mark, 0);
+        self.places[place(id_hash)] = (id_hash, 0);
     }
 
-    /// Records that the link with the bit `seat` delivered the op. Returns the mask of the links that delivered it earlier.
-    fn record_delivery(&mut self, mark: u64, seat: u64) -> u64 {
-        match self.places.get_mut(place(mark)) {
-            Some((known, by)) if *known == mark => std::mem::replace(by, *by | seat),
+    /// Records that the link with the bit `bit` delivered the op. Returns the mask of the links that delivered it earlier.
+    fn record_delivery(&mut self, id_hash: u64, bit: u64) -> u64 {
+        match self.places.get_mut(place(id_hash)) {
+            Some((known, by)) if *known == id_hash => std::mem::replace(by, *by | bit),
             _ => 0,
         }
     }
 
     /// The mask of the links that delivered the op; `None` if the op is not cached.
-    fn delivered_by(&self, mark: u64) -> Option<u64> {
-        self.places.get(place(mark)).filter(|(known, _)| *known == mark).map(|(_, by)| *by)
+    fn delivered_by(&self, id_hash: u64) -> Option<u64> {
+        self.places.get(place(id_hash)).filter(|(known, _)| *known == id_hash).map(|(_, by)| *by)
     }
 
-    /// Clears the bit `seat` in all entries, so that another link can reuse it.
-    fn forget(&mut self, seat: u64) {
+    /// Clears the bit `bit` in all entries, so that another link can reuse it.
+    fn forget(&mut self, bit: u64) {
         for (_, by) in &mut self.places {
-            *by &= !seat;
+            *by &= !bit;
         }
     }
 }
 
-const fn place(mark: u64) -> usize {
-    mark as usize % SEEN_OPS_MAX
+const fn place(id_hash: u64) -> usize {
+    id_hash as usize % SEEN_OPS_MAX
 }
 
 /// A salted hash of an op's id. Collisions cannot be constructed without the salt.
-pub(super) fn mark(salt: u64, id: &OpId) -> u64 {
+pub(super) fn id_hash(salt: u64, id: &OpId) -> u64 {
     mix(mix_peer(salt, &id.author), [id.incarnation, id.version])
 }
 
@@ -400,13 +403,13 @@ mod tests {
     const OP: OpId = OpId { author: PeerId::from_key_bytes([200; 32]), incarnation: 1, version: 1 };
 
     fn of(id: &OpId) -> u64 {
-        mark(7, id)
+        id_hash(7, id)
     }
 
-    fn row(version: u64) -> News {
+    fn row(version: u64) -> QueuedOp {
         let id = OpId { version, ..OP };
         let row = Row::default().to_published(id, Presence::Alive);
-        News { author: OP.author, mark: of(&id), op: SignedOp::new(Op::Row(row), [0; 64]) }
+        QueuedOp { author: OP.author, id_hash: of(&id), op: SignedOp::new(Op::Row(row), [0; 64]) }
     }
 
     #[test]
@@ -479,12 +482,12 @@ mod tests {
         let event = |version| UserEvent { id: OpId { version, ..OP }, name: "a".to_owned(), payload: String::new() };
         let news = |version| {
             let op = SignedOp::new(Op::UserEvent(event(version)), [0; 64]);
-            News { author: OP.author, mark: version, op }
+            QueuedOp { author: OP.author, id_hash: version, op }
         };
         let most = PENDING_MAX as u64;
         (0..most).for_each(|version| push.queue(now, Duration::ZERO, news(version)));
-        assert_eq!((push.pending.len(), push.pending.front().map(|news| news.mark)), (PENDING_MAX, Some(0)));
+        assert_eq!((push.pending.len(), push.pending.front().map(|news| news.id_hash)), (PENDING_MAX, Some(0)));
         push.queue(now, Duration::ZERO, news(most));
-        assert_eq!((push.pending.len(), push.pending.front().map(|news| news.mark)), (PENDING_MAX, Some(1)));
+        assert_eq!((push.pending.len(), push.pending.front().map(|news| news.id_hash)), (PENDING_MAX, Some(1)));
     }
 }

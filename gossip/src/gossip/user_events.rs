@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Gossip, push::mark, rates::Rates};
+use super::{Gossip, push::id_hash, rates::Rates};
 use crate::{
     Message, PeerId,
     io::{Applied, Output},
@@ -78,7 +78,7 @@ impl Gossip {
         }
         let event = UserEvent { id: self.next_id(), name, payload };
         let signed = SignedOp::sign(Op::UserEvent(event.clone()), &self.config.mesh, &*self.keys);
-        self.user_events.seen.insert(mark(self.salt, &event.id));
+        self.user_events.seen.insert(id_hash(self.salt, &event.id));
         self.deliver_event(now, &event, signed);
         self.push_if_due(now);
         Ok(event)
@@ -86,8 +86,8 @@ impl Gossip {
 
     /// Verifies and delivers a received event, unless it is a duplicate or exceeds its author's rate.
     pub(super) fn apply_user_event(&mut self, now: Instant, event: &UserEvent, signed: &SignedOp) -> Applied {
-        let mark = mark(self.salt, &event.id);
-        if event.id.author == self.me || self.user_events.seen.contains(mark) {
+        let id_hash = id_hash(self.salt, &event.id);
+        if event.id.author == self.me || self.user_events.seen.contains(id_hash) {
             return Applied::AlreadySeen;
         }
         if !self.user_events.rates.allow(now, &event.id.author, AUTHOR_RATE) {
@@ -97,7 +97,7 @@ impl Gossip {
             return Applied::Rejected(Reason::BadSignature);
         }
         self.user_events.rates.take(now, &event.id.author, AUTHOR_RATE);
-        self.user_events.seen.insert(mark);
+        self.user_events.seen.insert(id_hash);
         self.deliver_event(now, event, signed.clone());
         Applied::Applied
     }

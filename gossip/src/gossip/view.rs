@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use super::{Gossip, push::mark, versions::version_of};
+use super::{Gossip, push::id_hash, versions::version_of};
 use crate::{
     PeerId, Presence, Role, Row, TrackEntry, TrackName,
     io::Applied,
@@ -43,7 +43,9 @@ impl Gossip {
             {
                 Applied::AlreadySeen
             }
-            Op::Suspicion(_) if self.forwarded_suspicions.contains(mark(self.salt, &op.id())) => Applied::AlreadySeen,
+            Op::Suspicion(_) if self.forwarded_suspicions.contains(id_hash(self.salt, &op.id())) => {
+                Applied::AlreadySeen
+            }
             Op::Death(_) | Op::Suspicion(_) | Op::UserEvent(_) => Applied::Applied,
         }
     }
@@ -67,7 +69,7 @@ impl Gossip {
             }
             Op::Death(claim) => self.outside.note(&claim.suspect, claim.suspect_incarnation, DEAD),
             Op::Suspicion(claim) => {
-                self.forwarded_suspicions.insert(mark(self.salt, &op.id())) && self.is_among_first_accusers(claim)
+                self.forwarded_suspicions.insert(id_hash(self.salt, &op.id())) && self.is_among_first_accusers(claim)
             }
             Op::UserEvent(_) => false,
         };

@@ -22,7 +22,7 @@ struct Rare {
     /// Whether the peer's death certificate is on hold because its link to this node still works. Soon the peer will
     /// refute the certificate, or the link will break. After a partition heals, certificates from the other side must not
     /// break the trees that use the link.
-    spared: bool,
+    is_death_deferred: bool,
     /// Time at which the peer died or left; its tombstone ages from then.
     tombstone_since: Option<Instant>,
     /// Whether the tombstone is too old to be shared.
@@ -32,7 +32,7 @@ struct Rare {
 }
 
 /// Maximum number of unlisted tracks that are stored for one peer: about 4 MiB, with their index.
-pub(super) const PARTS_MAX: usize = 8192;
+pub(super) const UNLISTED_MAX: usize = 8192;
 
 impl Entry {
     /// The row, including the known entries for tracks that the signed row does not list.
@@ -93,10 +93,11 @@ impl Entry {
 
     pub(crate) fn status(&self) -> Option<Status> {
         let row = self.row()?;
-        let (suspect, spared) = self.rare.as_ref().map_or((false, false), |rare| (rare.suspect, rare.spared));
+        let (suspect, is_death_deferred) =
+            self.rare.as_ref().map_or((false, false), |rare| (rare.suspect, rare.is_death_deferred));
         Some(match self.death_incarnation() {
             _ if row.presence == Presence::Left => Status::Left,
-            Some(incarnation) if incarnation >= row.incarnation && !spared => Status::Dead,
+            Some(incarnation) if incarnation >= row.incarnation && !is_death_deferred => Status::Dead,
             Some(incarnation) if incarnation >= row.incarnation => Status::Suspect,
             _ if suspect => Status::Suspect,
             _ => Status::Alive,
@@ -119,10 +120,10 @@ impl Entry {
             if outlived {
                 // The death certificate of an earlier incarnation is obsolete.
                 rare.death = None;
-                rare.spared = false;
+                rare.is_death_deferred = false;
             }
         }
-        let kept = self.parts_to_keep(row);
+        let kept = self.unlisted_to_keep(row);
         self.row = Some(signed);
         self.show(kept);
         true
@@ -130,7 +131,7 @@ impl Entry {
 
     /// The known entries of unlisted tracks that stay valid when `new` replaces the stored row. There are two cases: the digest
     /// of `new` contains the track, or `new` is sparse and the peer has reported the entry directly.
-    fn parts_to_keep(&self, new: &Row) -> BTreeMap<TrackName, TrackEntry> {
+    fn unlisted_to_keep(&self, new: &Row) -> BTreeMap<TrackName, TrackEntry> {
         let lives_on = new.incarnation == self.row_version().0 && new.presence == Presence::Alive;
         let before = match self.row() {
             Some(before) if lives_on && (new.is_sparse || new.has_digest()) => before,
@@ -140,22 +141,26 @@ impl Entry {
         let kept = unlisted.filter(|(track, entry)| {
             new.may_have(track) || new.is_sparse && entry.role == Role::Member && !self.lists(track)
         });
-        kept.take(PARTS_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect()
+        kept.take(UNLISTED_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect()
     }
 
     /// Stores the entry that the peer reports for an unlisted track; `None` removes it. If that is a change, returns the
     /// former entry.
-    pub(super) fn take_part(&mut self, track: &TrackName, part: Option<&TrackEntry>) -> Option<Option<TrackEntry>> {
+    pub(super) fn merge_unlisted(
+        &mut self,
+        track: &TrackName,
+        reported: Option<&TrackEntry>,
+    ) -> Option<Option<TrackEntry>> {
         let listed = self.row.as_ref()?.row()?;
         let known = &self.row()?.tracks;
         let former = known.get(track);
-        let is_full = former.is_none() && known.len() >= listed.tracks.len() + PARTS_MAX;
-        if former == part || is_full || listed.tracks.contains_key(track) {
+        let is_full = former.is_none() && known.len() >= listed.tracks.len() + UNLISTED_MAX;
+        if former == reported || is_full || listed.tracks.contains_key(track) {
             return None;
         }
         let rare = self.rare.get_or_insert_default();
         let shown = Arc::make_mut(rare.shown.get_or_insert_with(|| Arc::new(listed.clone())));
-        let former = match part {
+        let former = match reported {
             Some(entry) => shown.tracks.insert(track.clone(), entry.clone()),
             None => shown.tracks.remove(track),
         };
@@ -165,22 +170,22 @@ impl Entry {
         Some(former)
     }
 
-    /// Overrides the row's entries for the tracks in `parts`, in the local view only.
-    pub(super) fn overlay(&mut self, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) -> bool {
+    /// Overrides the row's entries for the tracks in `unlisted`, in the local view only.
+    pub(super) fn overlay(&mut self, unlisted: impl IntoIterator<Item = (TrackName, TrackEntry)>) -> bool {
         let mut known = self.row().map(|row| row.tracks.clone()).unwrap_or_default();
-        known.extend(parts);
+        known.extend(unlisted);
         self.show(known);
         true
     }
 
-    /// Sets the local view of the row to the signed row plus `parts`.
-    fn show(&mut self, parts: BTreeMap<TrackName, TrackEntry>) {
+    /// Sets the local view of the row to the signed row plus `unlisted`.
+    fn show(&mut self, unlisted: BTreeMap<TrackName, TrackEntry>) {
         let mut shown = None;
-        if !parts.is_empty()
+        if !unlisted.is_empty()
             && let Some(row) = self.row.as_ref().and_then(SignedOp::row)
         {
             let mut row = row.clone();
-            row.tracks.extend(parts);
+            row.tracks.extend(unlisted);
             shown = Some(Arc::new(row));
         }
         if shown.is_some() || self.rare.is_some() {
@@ -198,10 +203,10 @@ impl Entry {
         if refuted || Some(claim.suspect_incarnation) <= self.death_incarnation() {
             return false;
         }
-        let spared = spare && self.is_live();
+        let is_death_deferred = spare && self.is_live();
         let rare = self.rare.get_or_insert_default();
         rare.death = Some(signed);
-        rare.spared = spared;
+        rare.is_death_deferred = is_death_deferred;
         true
     }
 
@@ -213,7 +218,7 @@ impl Entry {
     }
 
     pub(super) fn confirm_death(&mut self) -> bool {
-        self.rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.spared))
+        self.rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.is_death_deferred))
     }
 
     /// Sets or clears the tombstone's time to match the status.

@@ -181,10 +181,10 @@ impl PeerTable {
         self.entries.get(peer).is_some_and(|entry| entry.lists(track))
     }
 
-    /// Overrides the entries of `peer` for the tracks in `parts`. Meant for copies of the table that are only displayed.
-    pub fn overlay(&mut self, now: Instant, peer: PeerId, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) {
+    /// Overrides the entries of `peer` for the tracks in `unlisted`. Meant for copies of the table that are only displayed.
+    pub fn overlay(&mut self, now: Instant, peer: PeerId, unlisted: impl IntoIterator<Item = (TrackName, TrackEntry)>) {
         if self.live(&peer).is_some() {
-            self.change(now, peer, |entry| entry.overlay(parts));
+            self.change(now, peer, |entry| entry.overlay(unlisted));
         }
     }
 
@@ -242,14 +242,19 @@ impl PeerTable {
 
     /// Stores the entries of `peer` for tracks that its row does not list; `None` removes one. The entries must come from
     /// the peer itself. They last until the peer's row is removed or contradicts them. Returns whether any entry was new.
-    pub(crate) fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
+    pub(crate) fn merge_unlisted(
+        &mut self,
+        now: Instant,
+        peer: PeerId,
+        unlisted: &[(TrackName, Option<TrackEntry>)],
+    ) -> bool {
         let Some(entry) = self.entries.get_mut(&peer) else { return false };
         let mut changed = false;
-        for (track, part) in parts {
-            let Some(former) = entry.take_part(track, part.as_ref()) else { continue };
+        for (track, reported) in unlisted {
+            let Some(former) = entry.merge_unlisted(track, reported.as_ref()) else { continue };
             changed = true;
             if let Some((signed, _)) = entry.live_row() {
-                self.derived.tracks.replace_part(signed, track, former.as_ref(), part.as_ref());
+                self.derived.tracks.replace_unlisted(signed, track, former.as_ref(), reported.as_ref());
             }
             if let Some(changes) = &mut self.changes {
                 changes.tracks.insert(track.clone());

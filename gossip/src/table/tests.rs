@@ -80,7 +80,7 @@ fn change_at_random(seed: u64, mut look: impl FnMut(&mut PeerTable)) -> PeerTabl
                 let told = random_row(&mut rng, index);
                 let parts = told.row().expect("a row").tracks.clone().into_iter();
                 let parts: Vec<_> = parts.map(|(track, entry)| (track, rng.bool().then_some(entry))).collect();
-                table.take_parts(now, peer(index), &parts);
+                table.merge_unlisted(now, peer(index), &parts);
             }
             _ => drop(table.merge_row(now, random_row(&mut rng, index))),
         }
@@ -233,16 +233,16 @@ fn parts_that_a_peer_tells_count_as_if_they_stood_in_its_row() {
     let (mut table, now) = (PeerTable::new(7), Instant::now());
     let attached =
         |table: &PeerTable, index| table.publication(&name(index), 1, peer(9)).map_or(0, Publication::attached);
-    assert!(!table.take_parts(now, peer(1), &[(name(5), Some(entry(Some(1))))]), "its row is not known");
+    assert!(!table.merge_unlisted(now, peer(1), &[(name(5), Some(entry(Some(1))))]), "its row is not known");
     table.merge_row(now, row(1, 0..3, 0..20));
     let (root, signed) = (table.root(), table.entry(&peer(1)).and_then(Entry::signed_row).cloned());
-    assert!(table.take_parts(now, peer(1), &[(name(5), Some(entry(Some(2)))), (name(0), None)]));
+    assert!(table.merge_unlisted(now, peer(1), &[(name(5), Some(entry(Some(2)))), (name(0), None)]));
     assert_eq!([0, 5, 6].map(|index| attached(&table, index)), [1, 1, 0], "of what is listed the row is right");
     assert_eq!((table.root(), table.entry(&peer(1)).and_then(Entry::signed_row).cloned()), (root, signed));
     // What is listed no more and not denied stays; what is denied goes.
     table.merge_row(now, row(2, 1..4, 0..5));
     assert_eq!([0, 1, 3, 5].map(|index| attached(&table, index)), [1, 1, 1, 0]);
-    assert!(table.take_parts(now, peer(1), &[(name(0), None)]));
+    assert!(table.merge_unlisted(now, peer(1), &[(name(0), None)]));
     assert_eq!(attached(&table, 0), 0);
 }
 
@@ -251,9 +251,9 @@ fn parts_are_bounded_and_go_with_the_row() {
     let (mut table, now) = (PeerTable::new(7), Instant::now());
     table.merge_row(now, row(1, 0..3, 0..20));
     let parts: Vec<_> =
-        (10..10 + 2 * super::entry::PARTS_MAX).map(|index| (name(index), Some(entry(Some(1))))).collect();
-    table.take_parts(now, peer(1), &parts);
-    assert_eq!(table.row(&peer(1)).map(|row| row.tracks.len()), Some(3 + super::entry::PARTS_MAX));
+        (10..10 + 2 * super::entry::UNLISTED_MAX).map(|index| (name(index), Some(entry(Some(1))))).collect();
+    table.merge_unlisted(now, peer(1), &parts);
+    assert_eq!(table.row(&peer(1)).map(|row| row.tracks.len()), Some(3 + super::entry::UNLISTED_MAX));
     let id = OpId { author: peer(200), incarnation: 1, version: 1 };
     let death = Op::Death(Claim { id, suspect: peer(1), suspect_incarnation: 1 });
     table.merge_death(now, SignedOp::new(death, [2; 64]), false);

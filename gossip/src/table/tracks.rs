@@ -150,7 +150,7 @@ impl TrackIndex {
     }
 
     /// Replaces one unlisted entry of a live peer.
-    pub(super) fn replace_part(
+    pub(super) fn replace_unlisted(
         &mut self,
         signed: &SignedOp,
         track: &TrackName,

@@ -359,7 +359,7 @@ fn two_nodes_with_one_key_learn_it_and_do_not_outbid_each_other_without_end() {
     let mut other_writes = |now| {
         let before = a.incarnation();
         a.apply(now, Some(peer(2)), row(1, before + 1, 1));
-        let told = outputs(&mut a).contains(&Output::Event(Event::Doubled));
+        let told = outputs(&mut a).contains(&Output::Event(Event::DuplicateId));
         (a.incarnation() > before, told)
     };
     assert_eq!(other_writes(now), (true, false), "its disk may be an old copy of its own");

@@ -157,7 +157,7 @@ impl World {
                 self.check_row(host, peer);
             }
             Event::Died { peer, .. } => self.on_declared_dead(peer),
-            Event::Suspected { .. } | Event::Left { .. } | Event::Misbehaved { .. } | Event::Doubled => {}
+            Event::Suspected { .. } | Event::Left { .. } | Event::Misbehaved { .. } | Event::DuplicateId => {}
         }
     }
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, RelayPolicy, Role, Said, TrackKey, TrackName};
+use banyan_gossip::{Participation, PeerId, RelayPolicy, Role, TrackKey, TrackName};
 use banyan_tree::{RelayRefusal, Right, Source, Tree, VOLUNTEER_SLOTS_MIN};
 
 use super::{Mesh, TRACKS_MAX};
@@ -63,7 +63,7 @@ impl Mesh {
         let publication = self.table().publication(track, source.epoch, source.origin);
         let key = TrackKey::of(track);
         let published = publication.is_some_and(|publication| publication.is_published())
-            || self.table().live(&source.origin).is_some_and(|row| row.may_say(key, Said::Published));
+            || self.table().live(&source.origin).is_some_and(|row| row.may_contain(key, Participation::Publishes));
         let allowed = self.allows(Right::Publish, track, &source.origin)
             && [&self.me, &from].into_iter().all(|peer| self.allows(Right::Subscribe, track, peer));
         let volunteered = self.trees.values().filter(|tree| tree.is_volunteer()).count();

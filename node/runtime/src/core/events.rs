@@ -15,7 +15,7 @@ use super::{Core, tracks::Repair};
 impl Core {
     pub(super) fn on_mesh_event(&mut self, event: mesh::Event) {
         match event {
-            mesh::Event::Gossip(banyan_gossip::Event::Doubled) => self.on_duplicate_identity(),
+            mesh::Event::Gossip(banyan_gossip::Event::DuplicateId) => self.on_duplicate_identity(),
             mesh::Event::Gossip(event) => {
                 self.roster.on_event(Instant::now(), &event, self.mesh.table());
                 self.evidence.crashes.on_event(now_ms(), &event, self.mesh.table());

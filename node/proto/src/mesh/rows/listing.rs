@@ -90,7 +90,7 @@ impl Listing {
 
 #[cfg(test)]
 mod tests {
-    use banyan_gossip::{PeerId, Said};
+    use banyan_gossip::{Participation, PeerId};
     use proptest::prelude::*;
 
     use super::*;
@@ -121,9 +121,9 @@ mod tests {
         let (listed, more) = Listing::default().choose(parts.clone());
         assert!(parts[60..].iter().all(|(track, ..)| listed.contains_key(track)));
         assert!(listed.keys().all(|track| *track >= parts[50].0), "{:?}", listed.keys());
-        let said = |part: &Part, said| more.may_say(part.1, said);
-        assert!(parts[40..].iter().all(|part| said(part, Said::Here)));
-        assert!(parts[..40].iter().filter(|part| said(part, Said::Here)).count() < 8);
+        let said = |part: &Part, said| more.may_contain(part.1, said);
+        assert!(parts[40..].iter().all(|part| said(part, Participation::InTree)));
+        assert!(parts[..40].iter().filter(|part| said(part, Participation::InTree)).count() < 8);
     }
 
     #[test]

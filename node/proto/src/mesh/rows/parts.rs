@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackKey, TrackName, sort, table::PeerTable};
+use banyan_gossip::{Participation, PeerId, Role, TrackEntry, TrackKey, TrackName, sort, table::PeerTable};
 use banyan_tree::{Offers, State, Tree};
 
 use crate::mesh::{Control, Mesh, TRACKS_MAX};
@@ -196,7 +196,7 @@ impl Mesh {
             own.extend(self.trees.keys());
         }
         let own = own.into_iter().map(|track| (track.clone(), self.trees.get(track).and_then(Tree::entry)));
-        self.gossip.take_parts(now, self.me, &own.collect::<Vec<_>>());
+        self.gossip.merge_unlisted(now, self.me, &own.collect::<Vec<_>>());
         let mut news: Vec<Part> = changed_tracks.iter().map(|track| self.own_offer(track)).collect();
         news.retain(|(track, entry)| {
             let before = match entry {
@@ -292,7 +292,7 @@ impl Mesh {
                 _ => {}
             }
         }
-        self.gossip.take_parts(now, from, &parts);
+        self.gossip.merge_unlisted(now, from, &parts);
         for (track, entry) in parts {
             self.learn_origin(now, track, entry);
         }
@@ -306,7 +306,7 @@ impl Mesh {
             if std::mem::replace(&mut link.incarnation, row.incarnation) != row.incarnation {
                 let mut answers = link.answers();
                 answers.retain(|(track, _)| row.may_have(track));
-                self.gossip.take_parts(now, *peer, &answers);
+                self.gossip.merge_unlisted(now, *peer, &answers);
             }
         }
     }
@@ -320,7 +320,7 @@ impl Mesh {
         let followed = tracks.filter(|track| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member));
         let gone: Vec<Part> = followed.map(|track| (track.clone(), None)).collect();
         if !gone.is_empty() {
-            self.gossip.take_parts(now, peer, &gone);
+            self.gossip.merge_unlisted(now, peer, &gone);
         }
     }
 
@@ -362,7 +362,8 @@ impl Mesh {
         let is_new_row = former.is_some_and(|former| former.0 != stamp.0);
         let is_wanted = |key: TrackKey, tree: Option<&Tree>| {
             let offers = tree.map_or(Offers::None, |tree| offers_wanted(table, &self.me, &peer, tree));
-            is_sparse && (offers == Offers::All || offers == Offers::Few && is_of_few) || row.may_say(key, Said::Here)
+            is_sparse && (offers == Offers::All || offers == Offers::Few && is_of_few)
+                || row.may_contain(key, Participation::InTree)
         };
         let mut wanted: BTreeMap<&TrackName, TrackKey> = BTreeMap::new();
         let less: Vec<TrackName> = if former == Some(stamp) && !link.is_full {
@@ -383,13 +384,13 @@ impl Mesh {
         let room = QUERIED_TRACKS_MAX.saturating_sub(link.own_queries.len());
         link.is_full = more.len() > room;
         if link.is_full {
-            sort::by_key(&mut more, |(_, key)| !row.may_say(*key, Said::Published));
+            sort::by_key(&mut more, |(_, key)| !row.may_contain(*key, Participation::Publishes));
         }
         let more: Vec<TrackName> = more.into_iter().take(room).map(|(track, _)| track.clone()).collect();
         link.own_queries.extend(more.iter().map(|track| (track.clone(), None)));
         if is_new_row && is_sparse {
             // Add the responses to the table again. The peer's previous row may have overridden some of them.
-            self.gossip.take_parts(now, peer, &link.answers());
+            self.gossip.merge_unlisted(now, peer, &link.answers());
         }
         self.forget_offers(now, peer, less.iter());
         for less in less.chunks(MESSAGE_TRACKS) {

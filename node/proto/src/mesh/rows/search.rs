@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName, backoff, sort};
+use banyan_gossip::{Participation, PeerId, Role, Row, TrackEntry, TrackKey, TrackName, backoff, sort};
 use banyan_tree::{DOUBLING, State, Tree};
 
 use crate::mesh::{Mesh, TRACKS_MAX};
@@ -87,7 +87,7 @@ impl Mesh {
         let is_unclear = table.digests() > 0
             && table.iter_live().any(|row| {
                 row.peer != self.me
-                    && row.may_say(key, Said::Published)
+                    && row.may_contain(key, Participation::Publishes)
                     && !table.lists(&row.peer, track)
                     && !self.parts.has_answered(&row.peer, track)
             });
@@ -109,7 +109,7 @@ impl Mesh {
             return;
         }
         let Some(row) = table.live(&origin) else { return };
-        if row.peer != self.me && row.may_say(TrackKey::of(&track), Said::Published) {
+        if row.peer != self.me && row.may_contain(TrackKey::of(&track), Participation::Publishes) {
             let entry = TrackEntry {
                 role: Role::Origin,
                 origin: Some(origin),
@@ -120,7 +120,7 @@ impl Mesh {
                 free: 0,
                 volunteer: false,
             };
-            self.gossip.take_parts(now, origin, &[(track, Some(entry))]);
+            self.gossip.merge_unlisted(now, origin, &[(track, Some(entry))]);
         }
     }
 
@@ -167,12 +167,12 @@ impl Mesh {
                 next = Some(earlier(next, at));
                 continue;
             }
-            let said = if known { Said::Here } else { Said::Published };
-            let mut found = matching_peers(&rows, key, said, |row| {
+            let kind = if known { Participation::InTree } else { Participation::Publishes };
+            let mut found = matching_peers(&rows, key, kind, |row| {
                 self.links.link(&row.peer).is_none() && !search.is_false_positive(row)
             });
             if found.is_empty() && !known && !origin {
-                found = matching_peers(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());
+                found = matching_peers(&rows, key, Participation::InTree, |row| self.links.link(&row.peer).is_none());
             }
             if found.is_empty() && search.attempts == 0 {
                 // The next change of the table triggers another search.
@@ -221,6 +221,6 @@ fn earlier(deadline: Option<Instant>, at: Instant) -> Instant {
     deadline.unwrap_or(at).min(at)
 }
 
-fn matching_peers(rows: &[&Row], key: TrackKey, said: Said, counts: impl Fn(&Row) -> bool) -> Vec<PeerId> {
-    rows.iter().filter(|row| row.may_say(key, said) && counts(row)).map(|row| row.peer).collect()
+fn matching_peers(rows: &[&Row], key: TrackKey, kind: Participation, counts: impl Fn(&Row) -> bool) -> Vec<PeerId> {
+    rows.iter().filter(|row| row.may_contain(key, kind) && counts(row)).map(|row| row.peer).collect()
 }
