@@ -51,7 +51,7 @@ impl Mesh {
         if let Some(member) = self.rng.choice(full)
             && is_stuck
         {
-            self.send(member, Control::Starving(track));
+            self.send(member, Control::SlotRequest(track));
         }
         let next =
             now + (now.saturating_duration_since(since) / 8).clamp(SLOT_REQUEST_INTERVAL.0, SLOT_REQUEST_INTERVAL.1);
@@ -67,7 +67,7 @@ impl Mesh {
     }
 
     /// Handles a slot request from `from`: if this node is full, asks a random child to vacate its slot.
-    pub(super) fn on_starving(&mut self, now: Instant, from: PeerId, track: &TrackName) {
+    pub(super) fn on_slot_request(&mut self, now: Instant, from: PeerId, track: &TrackName) {
         let is_full = self.slots.free_for_joins() == 0 && !self.slots.is_held_by(&from);
         let may_follow = self.trees.contains_key(track) && self.allows(banyan_tree::Right::Subscribe, track, &from);
         if is_full && may_follow && pass_rate_limit(&mut self.fairness.vacate_sent_at, now) {

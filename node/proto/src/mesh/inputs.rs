@@ -76,7 +76,7 @@ impl Mesh {
             return;
         }
         self.gossip.handle_input(now, banyan_gossip::Input::LinkUp { peer });
-        self.on_parts_link_up(now, peer);
+        self.reset_entry_queries(now, peer);
         self.prefixes.wake(now);
         self.all_trees(now, || banyan_tree::Input::LinkUp { peer });
         if probe && !self.links_in_use().contains(&peer) {
@@ -91,7 +91,7 @@ impl Mesh {
         let why = self.close_reasons.remove(&peer).unwrap_or("connection closed");
         self.connector.on_link_down(now, peer, &link);
         self.backpressure.remove(&peer);
-        self.on_parts_link_down(now, peer);
+        self.end_entry_queries(now, peer);
         self.on_census_link_down(now, peer);
         self.gossip.handle_input(now, banyan_gossip::Input::LinkDown { peer, graceful: link.graceful });
         self.all_trees(now, || banyan_tree::Input::LinkDown { peer });
@@ -120,7 +120,7 @@ impl Mesh {
             }
             Control::Report { track, report } => self.on_report(from, &track, report),
             Control::Ask { more, less } => self.on_ask(now, from, &more, &less),
-            Control::Parts(parts) => self.on_parts(now, from, parts),
+            Control::Entries(entries) => self.on_entries(now, from, entries),
             Control::Ping(nonce) => self.send(from, Control::Pong(nonce)),
             Control::Pong(nonce) => {
                 self.links.pong(now, &from, nonce);
@@ -128,8 +128,8 @@ impl Mesh {
             }
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
             Control::Census { id, query } => self.on_census(now, from, id, query, Statement::default()),
-            Control::Returns { id, returns, is_last } => self.on_returns(now, from, id, returns, is_last),
-            Control::Starving(track) => self.on_starving(now, from, &track),
+            Control::Responses { id, responses, is_last } => self.on_responses(now, from, id, responses, is_last),
+            Control::SlotRequest(track) => self.on_slot_request(now, from, &track),
             Control::Vacate => self.on_vacate(now, from),
             Control::Echo { round, hops } => self.on_echo(now, from, round, hops),
             Control::Echoed { round, floor_us, idle_us } => self.sites.on_echoed(now, from, round, [floor_us, idle_us]),

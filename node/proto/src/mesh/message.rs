@@ -3,7 +3,7 @@
 use banyan_gossip::{Announcement, PeerId, TrackEntry, TrackName};
 use serde::{Deserialize, Serialize};
 
-use super::{Ages, ProbeMessage, Query, Returns, Verdict, WatchId, explain::offload::Report};
+use super::{Ages, ProbeMessage, Query, Responses, Verdict, WatchId, explain::offload::Report};
 use crate::relay::history::HistoryMessage;
 
 /// Largest encoded control message, in bytes. Checked before anything is allocated for it.
@@ -42,7 +42,7 @@ pub enum Control {
         report: Report,
     },
     /// Subscribes to the receiver's entries for tracks that its row does not list. The receiver responds with
-    /// [`Control::Parts`] at once and after each change, until the link ends. Sent only to peers whose rows omit tracks (the row
+    /// [`Control::Entries`] at once and after each change, until the link ends. Sent only to peers whose rows omit tracks (the row
     /// has a digest, or is sparse).
     #[serde(rename = "a")]
     Ask {
@@ -55,7 +55,7 @@ pub enum Control {
     },
     /// The sender's entries for the queried tracks; `None` if it takes no part in a track.
     #[serde(rename = "e")]
-    Parts(Vec<(TrackName, Option<TrackEntry>)>),
+    Entries(Vec<(TrackName, Option<TrackEntry>)>),
     /// A ping. The receiver responds with a [`Control::Pong`] of the same nonce.
     #[serde(rename = "i")]
     Ping(u32),
@@ -81,20 +81,20 @@ pub enum Control {
     },
     /// A response to a census.
     #[serde(rename = "d")]
-    Returns {
+    Responses {
         /// Identifies the census.
         #[serde(rename = "i")]
         id: u64,
         /// The merged results.
         #[serde(rename = "r")]
-        returns: Returns,
+        responses: Responses,
         /// Whether this is the sender's last response.
         #[serde(rename = "l")]
         is_last: bool,
     },
     /// The sender finds no free slot on this track. The receiver should ask one of its own children to free a slot.
     #[serde(rename = "u")]
-    Starving(TrackName),
+    SlotRequest(TrackName),
     /// Asks a child to free its slot by moving its tracks to its other parents, if it can.
     #[serde(rename = "v")]
     Vacate,
@@ -266,7 +266,7 @@ impl Control {
             Self::Tree { .. }
                 | Self::Report { .. }
                 | Self::Ask { .. }
-                | Self::Parts(_)
+                | Self::Entries(_)
                 | Self::Forgotten(_)
                 | Self::Release
                 | Self::Streams

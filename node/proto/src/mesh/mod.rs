@@ -46,7 +46,7 @@ use banyan_tree::{Context, SlotPool, Tree};
 use announcements::Announcements;
 use census::Census;
 pub use census::{
-    Query, Returns,
+    Query, Responses,
     inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
     tally::{Goal, RECEIVERS_MAX, Tally},
 };
@@ -68,7 +68,7 @@ pub use message::{ByeReason, Control};
 use prefixes::Prefixes;
 pub use prefixes::WatchId;
 pub use replica::{Handed, Replica, Tended};
-use rows::{budget::Budget, listing::Listing, parts::Parts, search::Searches};
+use rows::{budget::Budget, entry_queries::EntryQueries, listing::Listing, search::Searches};
 use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
@@ -87,7 +87,7 @@ pub struct Mesh {
     /// Decides which followed tracks the row lists in a large mesh.
     budget: Budget,
     listing: Listing,
-    parts: Parts,
+    entry_queries: EntryQueries,
     searches: Searches,
     prefixes: Prefixes,
     census: Census,
@@ -166,7 +166,7 @@ impl Mesh {
             trees: Trees::default(),
             budget: Budget::default(),
             listing: Listing::default(),
-            parts: Parts::default(),
+            entry_queries: EntryQueries::default(),
             searches: Searches::new(now),
             prefixes: Prefixes::default(),
             census: Census::default(),
@@ -273,7 +273,8 @@ impl Mesh {
         }
         // A node that is leaving dials no peers.
         let connector = if self.leaving.is_none() { self.connector.deadline() } else { None };
-        let trees = [self.trees.next_timeout(), self.parts.at, self.row_rebuild_deadline(), self.census.deadline()];
+        let trees =
+            [self.trees.next_timeout(), self.entry_queries.at, self.row_rebuild_deadline(), self.census.deadline()];
         let own = [
             self.gossip.poll_timeout(),
             self.links.deadline(),
@@ -308,8 +309,8 @@ impl Mesh {
         for track in self.trees.expired_tracks(now) {
             self.with_tree(&track, |tree, cx| tree.handle_timeout(now, cx));
         }
-        if self.parts.at.is_some_and(|at| at <= now) {
-            self.exchange_parts(now);
+        if self.entry_queries.at.is_some_and(|at| at <= now) {
+            self.exchange_entries(now);
         }
         if self.prefixes.at.is_some_and(|at| at <= now) {
             self.ask_publishers(now);

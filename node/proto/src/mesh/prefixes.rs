@@ -14,7 +14,9 @@ use std::{
 use banyan_gossip::{PeerId, Role, TrackName, backoff};
 use banyan_tree::Right;
 
-use super::{Control, Mesh, TRACKS_MAX, census::Query, explain::inspect::has_origin, rows::parts::MESSAGE_TRACKS};
+use super::{
+    Control, Mesh, TRACKS_MAX, census::Query, explain::inspect::has_origin, rows::entry_queries::MESSAGE_TRACKS,
+};
 
 /// Maximum number of watches on a node.
 const WATCHES_MAX: usize = 256;

@@ -26,7 +26,7 @@ impl Mesh {
         loop {
             self.collect_gossip(now);
             if self.gossip.table().revision() != self.seen_table_revision {
-                self.restore_parts(now);
+                self.restore_entries(now);
                 self.seen_table_revision = self.gossip.table().revision();
                 self.connector.wake(now + Duration::from_millis(20));
                 self.update_sparse();
@@ -52,7 +52,7 @@ impl Mesh {
             self.links.set_parents(now, feeders);
         }
         self.links.schedule();
-        self.watch_parts(now);
+        self.schedule_entry_queries(now);
         self.finish_leaving(now);
     }
 
@@ -155,13 +155,13 @@ impl Mesh {
             Tree::Reject { child, ticket } | Tree::Drop { child, ticket } => {
                 self.outputs.push_back(Output::Drop { track, child, ticket });
             }
-            Tree::RowChanged => self.on_part_changed(now, &track),
+            Tree::RowChanged => self.on_own_entry_changed(now, &track),
             Tree::Event(event) => self.outputs.push_back(Output::Event(Event::Tree(track, event))),
             Tree::Left => {
                 self.trees.remove(&track);
                 self.announcements.remove(&track);
                 self.offload.remove(&track);
-                self.on_part_changed(now, &track);
+                self.on_own_entry_changed(now, &track);
                 self.prefixes.published.remove(&track);
                 self.outputs.push_back(Output::Event(Event::TrackClosed(track)));
             }
@@ -169,20 +169,20 @@ impl Mesh {
     }
 
     /// Records a change of this node's entry for `track`, for the row and for peers that have asked about the track.
-    fn on_part_changed(&mut self, now: Instant, track: &TrackName) {
+    fn on_own_entry_changed(&mut self, now: Instant, track: &TrackName) {
         let is_omitted = self.budget.omits_member(track) && !self.prefixes.published.contains_key(track);
         self.row_changed |= !is_omitted || self.trees.len() <= FEW_TRACKS;
-        self.parts.note_change(now, track);
+        self.entry_queries.note_change(now, track);
     }
 
     fn own_row(&mut self) -> Row {
-        let mut parts = Vec::new();
+        let mut entries = Vec::new();
         for (track, key, tree) in self.trees.keyed() {
             if let Some(entry) = self.budget.entry(track, tree) {
-                parts.push((track.clone(), key, entry));
+                entries.push((track.clone(), key, entry));
             }
         }
-        let (tracks, more) = self.listing.choose(parts);
+        let (tracks, more) = self.listing.choose(entries);
         let free = self.budget.free(self.slots.free(), !tracks.is_empty());
         Row {
             label: self.config.label.clone(),

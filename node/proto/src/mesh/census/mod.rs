@@ -1,8 +1,8 @@
 //! The census: a mesh-wide query by flooding and convergecast, started by a user, for the data that rows leave out.
 //!
 //! It uses the echo algorithm (Chang, 1982). The query floods over existing links, and each node remembers the link that
-//! delivered it first. Responses (*returns*) flow back along those links and are merged on the way. A link carries at most one
-//! query and one answer, and no peer is dialled. Returns are unverified: they are only shown to users, and no tree uses
+//! delivered it first. Responses flow back along those links and are merged on the way. A link carries at most one
+//! query and one answer, and no peer is dialled. Responses are unverified: they are only shown to users, and no tree uses
 //! them.
 
 pub(super) mod inquiry;
@@ -17,7 +17,7 @@ use std::{
 use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName, table::PeerTable};
 use serde::{Deserialize, Serialize};
 
-use super::{Control, Mesh, rows::parts::MESSAGE_TRACKS};
+use super::{Control, Mesh, rows::entry_queries::MESSAGE_TRACKS};
 use inquiry::{Answers, Inquiry, Statement, Statements};
 
 /// How long a node batches responses. Later responses are forwarded as they arrive, so a frozen peer delays no others.
@@ -39,7 +39,7 @@ const STATEMENTS_MAX: usize = 4_096;
 /// Maximum number of statements in one message.
 const MESSAGE_STATEMENTS: usize = 128;
 /// Maximum number of items in the merged responses to one census: about 12 MiB. Further items are dropped.
-pub(super) const RETURNS_MAX: usize = 65_536;
+pub(super) const RESPONSE_ITEMS_MAX: usize = 65_536;
 /// How long a census result is cached, per live peer. The time is multiplied by 1 + the number of other nodes' recent censuses,
 /// and clamped to [`CACHE_TIME_RANGE`]. This bounds the mesh's total rate of censuses, as RTCP does for its reports.
 const CACHE_TIME_PER_PEER: Duration = Duration::from_millis(10);
@@ -69,7 +69,7 @@ pub enum Query {
 
 /// The merged responses of some nodes to a census.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Returns {
+pub struct Responses {
     #[serde(rename = "p")]
     places: Vec<(PeerId, TrackName, TrackEntry)>,
     /// The number of members of each track, counting only peers whose rows [are partial](is_partial).
@@ -86,14 +86,14 @@ pub struct Returns {
     is_refused: bool,
 }
 
-impl Returns {
+impl Responses {
     fn len(&self) -> usize {
         self.places.len() + self.members.len() + self.slots.len() + self.statements.len()
     }
 
     fn merge(&mut self, other: Self) {
         self.is_refused |= other.is_refused;
-        if self.len() + other.len() > RETURNS_MAX {
+        if self.len() + other.len() > RESPONSE_ITEMS_MAX {
             return;
         }
         self.places.extend(other.places);
@@ -125,7 +125,7 @@ struct CensusState {
     began: Instant,
     /// Peers whose final response is pending.
     pending_peers: BTreeSet<PeerId>,
-    returns: Returns,
+    responses: Responses,
     /// Whether [`BATCH_TIME`] is over, so that responses are forwarded as they arrive.
     streaming: bool,
     /// Whether the last responses have been forwarded, or stored as the result.
@@ -150,7 +150,7 @@ impl CensusState {
 /// The cached result of a census that this node started, with its expiry time.
 #[derive(Debug)]
 struct CachedResult {
-    returns: Returns,
+    responses: Responses,
     fresh_until: Instant,
 }
 
@@ -198,7 +198,7 @@ impl Mesh {
         let is_known = self.census.results.get(query).is_some_and(|count| now < count.fresh_until);
         if is_needed && !is_known && !self.is_counting(query) && self.has_census_room(query) {
             let id = self.rng.u64(..);
-            self.join_census(now, None, id, query.clone(), Returns::default());
+            self.join_census(now, None, id, query.clone(), Responses::default());
         }
     }
 
@@ -232,7 +232,7 @@ impl Mesh {
         let query = Query::Inquiry(inquiry);
         let statements = Statements::from([(self.me, own)]);
         if self.admits_census(id, &query) {
-            self.join_census(now, None, id, query, Returns { statements, ..Returns::default() });
+            self.join_census(now, None, id, query, Responses { statements, ..Responses::default() });
         } else {
             self.census.finished_inquiries.push_back((id, Answers { statements, is_refused: true }));
         }
@@ -243,38 +243,39 @@ impl Mesh {
         match self.census.running.get(&id) {
             // Both ends sent the query at the same time; each takes the other's request as an empty response.
             Some(state) if state.pending_peers.contains(&from) => {
-                self.on_returns(now, from, id, Returns::default(), true);
+                self.on_responses(now, from, id, Responses::default(), true);
             }
             None if self.has_census_room(&query) => {
-                let mut own = self.own_returns(&query);
+                let mut own = self.own_responses(&query);
                 if let Query::Inquiry(_) = query {
                     own.statements.insert(self.me, statement);
                 }
                 self.join_census(now, Some(from), id, query, own);
             }
             known => {
-                let returns = Returns { is_refused: known.is_none(), ..Returns::default() };
-                self.send(from, Control::Returns { id, returns, is_last: true });
+                let responses = Responses { is_refused: known.is_none(), ..Responses::default() };
+                self.send(from, Control::Responses { id, responses, is_last: true });
             }
         }
     }
 
-    fn join_census(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, query: Query, returns: Returns) {
+    fn join_census(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, query: Query, responses: Responses) {
         let answers = self.links.iter().filter(|(_, link)| link.unanswered_for(now).is_none()).map(|(peer, _)| *peer);
         let pending_peers: BTreeSet<PeerId> = answers.filter(|peer| Some(*peer) != upstream).collect();
         for peer in &pending_peers {
             self.send(*peer, Control::Census { id, query: query.clone() });
         }
-        let state = CensusState { query, upstream, began: now, pending_peers, returns, streaming: false, done: false };
+        let state =
+            CensusState { query, upstream, began: now, pending_peers, responses, streaming: false, done: false };
         self.census.running.insert(id, state);
         self.advance_census(now, id);
     }
 
-    pub(super) fn on_returns(&mut self, now: Instant, from: PeerId, id: u64, returns: Returns, last: bool) {
+    pub(super) fn on_responses(&mut self, now: Instant, from: PeerId, id: u64, responses: Responses, last: bool) {
         if let Some(state) = self.census.running.get_mut(&id)
             && state.pending_peers.contains(&from)
         {
-            state.returns.merge(returns);
+            state.responses.merge(responses);
             if last {
                 state.pending_peers.remove(&from);
             }
@@ -284,7 +285,7 @@ impl Mesh {
 
     pub(super) fn on_census_link_down(&mut self, now: Instant, peer: PeerId) {
         for id in self.census.running.keys().copied().collect::<Vec<_>>() {
-            self.on_returns(now, peer, id, Returns::default(), true);
+            self.on_responses(now, peer, id, Responses::default(), true);
         }
     }
 
@@ -312,21 +313,21 @@ impl Mesh {
         if !complete && !state.streaming {
             return;
         }
-        let mut returns = std::mem::take(&mut state.returns);
+        let mut responses = std::mem::take(&mut state.responses);
         state.done = complete || state.upstream.is_none();
         let Some(upstream) = state.upstream else {
             if state.is_inquiry() {
-                let Returns { statements, is_refused, .. } = returns;
+                let Responses { statements, is_refused, .. } = responses;
                 return self.census.finished_inquiries.push_back((id, Answers { statements, is_refused }));
             }
             let query = state.query.clone();
-            return self.cache_result(now, query, returns);
+            return self.cache_result(now, query, responses);
         };
         loop {
-            let message = returns.take_message();
-            let rest = returns.len();
+            let message = responses.take_message();
+            let rest = responses.len();
             if message.len() > 0 || message.is_refused || complete {
-                self.send(upstream, Control::Returns { id, returns: message, is_last: complete && rest == 0 });
+                self.send(upstream, Control::Responses { id, responses: message, is_last: complete && rest == 0 });
             }
             if rest == 0 {
                 return;
@@ -334,7 +335,7 @@ impl Mesh {
         }
     }
 
-    fn cache_result(&mut self, now: Instant, query: Query, returns: Returns) {
+    fn cache_result(&mut self, now: Instant, query: Query, responses: Responses) {
         let others =
             self.census.running.values().filter(|state| state.upstream.is_some() && !state.is_inquiry()).count() as u32;
         let peers = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
@@ -344,7 +345,7 @@ impl Mesh {
             self.census.results.pop_last();
         }
         let is_of_tracks = query == Query::Tracks;
-        self.census.results.insert(query, CachedResult { returns, fresh_until: now + reuse });
+        self.census.results.insert(query, CachedResult { responses, fresh_until: now + reuse });
         if is_of_tracks {
             self.report_census_of_tracks();
         }
@@ -355,36 +356,36 @@ impl Mesh {
         let Some(result) = self.census.results.get(&Query::Tracks).filter(|_| self.prefixes.is_watching()) else {
             return;
         };
-        for (origin, track, _) in result.returns.places.clone() {
+        for (origin, track, _) in result.responses.places.clone() {
             self.report_claimed(&origin, &track);
         }
     }
 
-    fn own_returns(&self, query: &Query) -> Returns {
+    fn own_responses(&self, query: &Query) -> Responses {
         let me = self.me;
         let table = self.table();
-        let mut returns = Returns::default();
-        let Some(row) = table.live(&me) else { return returns };
+        let mut responses = Responses::default();
+        let Some(row) = table.live(&me) else { return responses };
         if !is_partial(row) {
-            return returns;
+            return responses;
         }
         match query {
             Query::Tracks => {
-                returns.places = self
+                responses.places = self
                     .own_places()
                     .filter(|(_, of, entry)| entry.role != Role::Member && !table.lists(&me, of))
                     .collect();
                 let members = self.own_places().filter(|(.., entry)| entry.role == Role::Member);
-                returns.members = members.map(|(_, track, entry)| (track, u32::from(!entry.volunteer))).collect();
+                responses.members = members.map(|(_, track, entry)| (track, u32::from(!entry.volunteer))).collect();
             }
-            Query::Track(track) => returns.places.extend(self.own_place(track)),
-            Query::Peer(peer) if *peer == me => returns.places = self.own_places().collect(),
+            Query::Track(track) => responses.places.extend(self.own_place(track)),
+            Query::Peer(peer) if *peer == me => responses.places = self.own_places().collect(),
             Query::Peer(_) | Query::Slots | Query::Inquiry(_) => {}
         }
         if row.free != self.slots.free() && [Query::Slots, Query::Peer(me)].contains(query) {
-            returns.slots.insert(me, self.slots.free());
+            responses.slots.insert(me, self.slots.free());
         }
-        returns
+        responses
     }
 
     /// This node's entry for `track`, in the form that a census returns.
@@ -403,7 +404,7 @@ impl Mesh {
     pub(super) fn table_with_census(&self, query: &Query) -> Cow<'_, PeerTable> {
         let Some(count) = self.census.results.get(query) else { return Cow::Borrowed(self.table()) };
         let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
-        for (peer, track, entry) in count.returns.places.iter().filter(|(peer, ..)| *peer != self.me).cloned() {
+        for (peer, track, entry) in count.responses.places.iter().filter(|(peer, ..)| *peer != self.me).cloned() {
             of_peers.entry(peer).or_default().push((track, entry));
         }
         let mut table = self.table().clone();
@@ -415,12 +416,12 @@ impl Mesh {
 
     /// Member counts by track from the last census, if any. They cover only other peers whose rows [are partial](is_partial).
     pub(super) fn census_member_counts(&self) -> Option<&BTreeMap<TrackName, u32>> {
-        self.census.results.get(&Query::Tracks).map(|count| &count.returns.members)
+        self.census.results.get(&Query::Tracks).map(|count| &count.responses.members)
     }
 
     /// The free slots of the peer of `row`: from the last census of `query` if it has them, otherwise from the row.
     pub(super) fn free_slots_of(&self, query: &Query, row: &Row) -> u16 {
-        let counted = self.census.results.get(query).and_then(|count| count.returns.slots.get(&row.peer));
+        let counted = self.census.results.get(query).and_then(|count| count.responses.slots.get(&row.peer));
         if row.peer == self.me { self.slots.free() } else { counted.copied().unwrap_or(row.free) }
     }
 }

@@ -24,7 +24,7 @@ pub use self::handover::Handed;
 use self::{
     handover::Handover,
     reports::Reports,
-    search::{Circle, Member, Scope, Search, running_epoch},
+    search::{Member, Reach, Scope, Search, running_epoch},
 };
 use super::{Control, Mesh, explain::inspect};
 use crate::relay::{
@@ -236,7 +236,7 @@ impl Replica {
         for giver in self.givers.keys() {
             search.members.entry(*giver).or_insert_with(|| Member::new(now));
         }
-        search.add_members(now, mesh, name, epochs, Circle::Near);
+        search.add_members(now, mesh, name, epochs, Reach::Near);
         let awaits_answers = search.ask(now, mesh, name);
         if self.is_fetching || now < search.paused_until || awaits_answers && now < search.began + CHOICE_DELAY {
             return Tended { is_busy: true, ..tended };
@@ -255,7 +255,7 @@ impl Replica {
             return Tended { is_busy: true, ..tended };
         }
         let Some(search) = &mut self.search else { return tended };
-        if need == Some(Need::Hole) && search.add_members(now, mesh, name, epochs, Circle::Wider) {
+        if need == Some(Need::Hole) && search.add_members(now, mesh, name, epochs, Reach::Wider) {
             search.ask(now, mesh, name);
             return tended;
         }

@@ -56,7 +56,7 @@ pub(super) enum Scope {
 
 /// Which members are added to a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Circle {
+pub(super) enum Reach {
     /// The first few, among those that need no new link.
     Near,
     /// A few more, linked or not.
@@ -109,11 +109,11 @@ impl Search {
         mesh: &Mesh,
         name: &TrackName,
         epochs: &Epochs<L>,
-        circle: Circle,
+        circle: Reach,
     ) -> bool {
         let count = match circle {
-            Circle::Near => ASKED_AT_ONCE,
-            Circle::Wider => self.members.len() + ASKED_AT_ONCE,
+            Reach::Near => ASKED_AT_ONCE,
+            Reach::Wider => self.members.len() + ASKED_AT_ONCE,
         };
         let origin = mesh.tree(name).and_then(Tree::source).map(|source| source.origin);
         // An origin that appears late is asked in addition to the others.
@@ -135,7 +135,7 @@ impl Search {
             }
             let is_linked = mesh.links.link(&peer).is_some();
             let is_in_reach = if is_member {
-                is_linked || circle == Circle::Wider || is_origin && !mesh.is_large()
+                is_linked || circle == Reach::Wider || is_origin && !mesh.is_large()
             } else {
                 is_linked && seeks_past
             };

@@ -1,6 +1,6 @@
 //! Chooses the tracks that this node's row lists when not all of them fit.
 //!
-//! The others are *unlisted*: the row has only a digest of their names, and peers query this node directly ([`super::parts`]).
+//! The others are *unlisted*: the row has only a digest of their names, and peers query this node directly ([`super::entry_queries`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,7 +24,7 @@ pub(in crate::mesh) struct Listing {
 }
 
 /// A track with its digest key and this node's entry (role and tree position) in it.
-pub(in crate::mesh) type Part = (TrackName, TrackKey, TrackEntry);
+pub(in crate::mesh) type KeyedEntry = (TrackName, TrackKey, TrackEntry);
 
 impl Listing {
     /// Whether the row lists everything.
@@ -43,19 +43,22 @@ impl Listing {
 
     /// Returns the entries to list and the digest. The order of priority is: recent publications, other published tracks, tracks
     /// with a parent, all others. Within each class, tracks already listed come first, so that the row changes little.
-    pub(in crate::mesh) fn choose(&mut self, parts: Vec<Part>) -> (BTreeMap<TrackName, TrackEntry>, TrackDigest) {
-        let bytes: usize = parts.iter().map(|(track, ..)| TrackEntry::budget(track)).sum();
+    pub(in crate::mesh) fn choose(
+        &mut self,
+        entries: Vec<KeyedEntry>,
+    ) -> (BTreeMap<TrackName, TrackEntry>, TrackDigest) {
+        let bytes: usize = entries.iter().map(|(track, ..)| TrackEntry::budget(track)).sum();
         if bytes <= TRACKS_BUDGET_BYTES {
-            self.listed = parts.iter().map(|(track, ..)| track.clone()).collect();
+            self.listed = entries.iter().map(|(track, ..)| track.clone()).collect();
             self.published.clear();
             self.unlisted = 0;
-            return (parts.into_iter().map(|(track, _, entry)| (track, entry)).collect(), TrackDigest::default());
+            return (entries.into_iter().map(|(track, _, entry)| (track, entry)).collect(), TrackDigest::default());
         }
-        let count = parts.len();
-        let placed = parts.iter().filter(|(.., entry)| entry.depth.is_some());
+        let count = entries.len();
+        let placed = entries.iter().filter(|(.., entry)| entry.depth.is_some());
         let more = TrackDigest::new(placed.map(|(_, key, entry)| (*key, entry.role != Role::Member)));
-        let mut ranked: Vec<(u8, bool, Part)> =
-            parts.into_iter().map(|part| (self.rank(&part), !self.listed.contains(&part.0), part)).collect();
+        let mut ranked: Vec<(u8, bool, KeyedEntry)> =
+            entries.into_iter().map(|keyed| (self.rank(&keyed), !self.listed.contains(&keyed.0), keyed)).collect();
         sort::by(&mut ranked, |a, b| (a.0, a.1, &a.2.0).cmp(&(b.0, b.1, &b.2.0)));
         let mut left = TRACKS_BUDGET_BYTES;
         let mut listed = BTreeMap::new();
@@ -78,7 +81,7 @@ impl Listing {
     }
 
     /// The priority of a track for a place in the row; the least is listed first.
-    fn rank(&self, (track, _, entry): &Part) -> u8 {
+    fn rank(&self, (track, _, entry): &KeyedEntry) -> u8 {
         match (entry.role, entry.depth) {
             (Role::Origin | Role::Ended, _) if self.recent.contains(track) => 0,
             (Role::Origin, _) => 1,
@@ -95,15 +98,15 @@ mod tests {
 
     use super::*;
 
-    fn part(number: usize, role: Role, depth: Option<u8>) -> Part {
+    fn entry(number: usize, role: Role, depth: Option<u8>) -> KeyedEntry {
         let track = TrackName::new(&format!("track/{number:03}")).expect("valid");
         let origin = Some(PeerId::from_key_bytes([1; 32]));
         let entry = TrackEntry { role, origin, epoch: 1, depth, parent: None, children: 0, free: 1, volunteer: false };
         (track.clone(), TrackKey::of(&track), entry)
     }
 
-    fn published(numbers: std::ops::Range<usize>) -> Vec<Part> {
-        numbers.map(|number| part(number, Role::Origin, Some(0))).collect()
+    fn published(numbers: std::ops::Range<usize>) -> Vec<KeyedEntry> {
+        numbers.map(|number| entry(number, Role::Origin, Some(0))).collect()
     }
 
     #[test]
@@ -114,16 +117,16 @@ mod tests {
 
     #[test]
     fn what_is_awaited_or_has_ended_gives_way() {
-        let mut parts: Vec<Part> = (0..40).map(|number| part(number, Role::Member, None)).collect();
-        parts.extend((40..50).map(|number| part(number, Role::Ended, Some(0))));
-        parts.extend((50..60).map(|number| part(number, Role::Member, Some(1))));
-        parts.extend(published(60..65));
-        let (listed, more) = Listing::default().choose(parts.clone());
-        assert!(parts[60..].iter().all(|(track, ..)| listed.contains_key(track)));
-        assert!(listed.keys().all(|track| *track >= parts[50].0), "{:?}", listed.keys());
-        let said = |part: &Part, said| more.may_contain(part.1, said);
-        assert!(parts[40..].iter().all(|part| said(part, Participation::InTree)));
-        assert!(parts[..40].iter().filter(|part| said(part, Participation::InTree)).count() < 8);
+        let mut entries: Vec<KeyedEntry> = (0..40).map(|number| entry(number, Role::Member, None)).collect();
+        entries.extend((40..50).map(|number| entry(number, Role::Ended, Some(0))));
+        entries.extend((50..60).map(|number| entry(number, Role::Member, Some(1))));
+        entries.extend(published(60..65));
+        let (listed, more) = Listing::default().choose(entries.clone());
+        assert!(entries[60..].iter().all(|(track, ..)| listed.contains_key(track)));
+        assert!(listed.keys().all(|track| *track >= entries[50].0), "{:?}", listed.keys());
+        let said = |entry: &KeyedEntry, said| more.may_contain(entry.1, said);
+        assert!(entries[40..].iter().all(|entry| said(entry, Participation::InTree)));
+        assert!(entries[..40].iter().filter(|entry| said(entry, Participation::InTree)).count() < 8);
     }
 
     #[test]
@@ -142,8 +145,8 @@ mod tests {
             let mut listing = Listing::default();
             let (before, _) = listing.choose(published(100..150));
             for number in coming {
-                let parts = published(100..150).into_iter().chain(published(number..number + 9)).collect();
-                let (listed, more) = listing.choose(parts);
+                let entries = published(100..150).into_iter().chain(published(number..number + 9)).collect();
+                let (listed, more) = listing.choose(entries);
                 prop_assert_eq!(&listed, &before);
                 prop_assert!(listed.keys().map(TrackEntry::budget).sum::<usize>() <= TRACKS_BUDGET_BYTES);
                 prop_assert!(!more.is_empty());

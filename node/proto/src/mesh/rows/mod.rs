@@ -1,6 +1,6 @@
 //! The tracks in the gossiped rows: which of them this node's row lists, and how the node learns those that other rows omit.
 
 pub(super) mod budget;
+pub(super) mod entry_queries;
 pub(super) mod listing;
-pub(super) mod parts;
 pub(super) mod search;

@@ -1,5 +1,5 @@
 //! The Bloom filter search for peers that take part in a track: first its publisher, then members of its tree. They are found by
-//! their digests (the rows' filters of unlisted tracks), and are then dialled and asked for their entries ([`super::parts`]).
+//! their digests (the rows' filters of unlisted tracks), and are then dialled and asked for their entries ([`super::entry_queries`]).
 
 use std::{
     collections::BTreeMap,
@@ -74,7 +74,7 @@ impl Mesh {
             let key = TrackKey::of(&track);
             self.searches.lookups.insert(track.clone(), (key, now + LOOKUP_LIFETIME));
             if !known {
-                self.parts.note_lookup(now, &track);
+                self.entry_queries.note_lookup(now, &track);
             }
         }
     }
@@ -89,7 +89,7 @@ impl Mesh {
                 row.peer != self.me
                     && row.may_contain(key, Participation::Publishes)
                     && !table.lists(&row.peer, track)
-                    && !self.parts.has_answered(&row.peer, track)
+                    && !self.entry_queries.has_answered(&row.peer, track)
             });
         if is_unclear {
             self.look_for(now, track.clone());

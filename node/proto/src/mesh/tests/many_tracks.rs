@@ -250,7 +250,7 @@ fn only_what_was_asked_is_taken() {
     publish(&mut world, 1, 0..1);
     let entry = world.mesh(1).tree(&name(0)).and_then(banyan_tree::Tree::entry);
     let (from, now) = (world.order[1], world.now);
-    world.mesh(0).handle_input(now, Input::Message { from, message: Control::Parts(vec![(name(7), entry)]) });
+    world.mesh(0).handle_input(now, Input::Message { from, message: Control::Entries(vec![(name(7), entry)]) });
     assert!(!inspect::has_origin(world.mesh(0), &name(7)));
 }
 
@@ -266,7 +266,7 @@ fn queries_about_tracks_are_bounded() {
         let mesh = world.mesh(0);
         mesh.handle_input(now, Input::Message { from, message: Control::Ask { more, less: Vec::new() } });
         while let Some(output) = mesh.poll_output() {
-            if let Output::Send { message: Control::Parts(parts), .. } = output {
+            if let Output::Send { message: Control::Entries(parts), .. } = output {
                 answered += parts.len();
             }
         }

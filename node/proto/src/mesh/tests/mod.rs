@@ -153,7 +153,7 @@ impl World {
             && let Input::Message { from, message } = &**input
             && matches!(
                 message,
-                Control::Census { .. } | Control::Returns { .. } | Control::Echo { .. } | Control::Echoed { .. }
+                Control::Census { .. } | Control::Responses { .. } | Control::Echo { .. } | Control::Echoed { .. }
             ) {
             self.delays.get(from).copied()
         } else {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use banyan_tree::{ChildLimit, LIGHT_BYTES_PER_S, Load, Tree};
 
-use super::{Action, Context, Uplink, shape::Followers};
+use super::{Action, Context, Uplink, shape::Subscribers};
 
 /// The origin's knowledge of the members of its track.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +25,7 @@ impl Uplink {
         let meter = self.gauge.meter(tree.track())?;
         let before = tree.load();
         if meter.is_unpaced {
-            let mut children = Followers::of(cx, tree.track(), members.are_listed).unpaced_children();
+            let mut children = Subscribers::of(cx, tree.track(), members.are_listed).unpaced_children();
             if children > 1 && !members.are_listed {
                 self.actions.push(Action::CallRoll(tree.track().clone()));
                 return None;
@@ -44,7 +44,7 @@ impl Uplink {
         };
         let mut load = Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() };
         if self.rate().is_some_and(|own| load.fitting_into(own) <= 1) {
-            load.full = Followers::of(cx, tree.track(), members.are_listed).are_within_depth();
+            load.full = Subscribers::of(cx, tree.track(), members.are_listed).are_within_depth();
             if !load.full {
                 self.actions.push(Action::CallRoll(tree.track().clone()));
             }

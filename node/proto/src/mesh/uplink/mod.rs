@@ -52,7 +52,7 @@ use estimate::Capacity;
 pub use estimate::Card;
 use gauge::{Gauge, LagContext, Verdict};
 use probe::{Prober, Step};
-use share::Use;
+use share::TrackDemand;
 use surge::Surges;
 use warnings::Warnings;
 use widening::Widening;
@@ -298,10 +298,10 @@ impl Uplink {
         is_cut
     }
 
-    fn uses(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> Vec<Use> {
-        let demand = |(track, tree)| Use {
+    fn uses(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> Vec<TrackDemand> {
+        let demand = |(track, tree)| TrackDemand {
             is_needed: self.widening.is_needed(now, track),
-            ..Use::of(now, cx, tree, self.gauge.rate_of(track))
+            ..TrackDemand::of(now, cx, tree, self.gauge.rate_of(track))
         };
         cx.trees.of(tracks).map(demand).collect()
     }

@@ -12,7 +12,7 @@ pub(super) fn usual_uplink(table: &PeerTable) -> Option<u64> {
 
 /// The subscribers of a track, as far as its tree's shape depends on them.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Followers {
+pub(super) struct Subscribers {
     /// The number of subscribers that have slots.
     feeders: usize,
     /// The number of subscribers without a slot.
@@ -21,21 +21,21 @@ pub(super) struct Followers {
     max_depth: usize,
 }
 
-impl Followers {
+impl Subscribers {
     /// The subscribers of `track` if they `are_listed` in the rows. Otherwise every other node may be one.
     pub(super) fn of(cx: &Context<'_>, track: &TrackName, are_listed: bool) -> Self {
-        let mut followers = Self { max_depth: cx.max_depth.into(), ..Self::default() };
+        let mut subscribers = Self { max_depth: cx.max_depth.into(), ..Self::default() };
         for row in cx.table.iter_live().filter(|row| row.peer != cx.me) {
             if are_listed && !row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member) {
                 continue;
             }
             if row.capacity > 0 {
-                followers.feeders += 1;
+                subscribers.feeders += 1;
             } else {
-                followers.leaves += 1;
+                subscribers.leaves += 1;
             }
         }
-        followers
+        subscribers
     }
 
     /// Whether a chain of all subscribers stays within the depth limit.
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     fn children(feeders: usize, leaves: usize) -> u16 {
-        Followers { feeders, leaves, max_depth: 32 }.unpaced_children()
+        Subscribers { feeders, leaves, max_depth: 32 }.unpaced_children()
     }
 
     #[test]

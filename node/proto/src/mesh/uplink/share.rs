@@ -32,7 +32,7 @@ const BESIDE_UNPACED: f64 = 0.2;
 
 /// One track's demand on the uplink.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Use {
+pub(super) struct TrackDemand {
     /// Bytes a second that a child takes; 0 if that is unknown, or the track is unpaced.
     pub(super) rate: u64,
     /// Bytes a second that all children of an unpaced track get now.
@@ -55,7 +55,7 @@ fn is_wanted(now: Instant, tree: &Tree) -> bool {
     now.checked_sub(WANTED_FOR).is_some_and(|then| tree.turned_away_since(then))
 }
 
-impl Use {
+impl TrackDemand {
     /// The demand of `tree`, whose track arrives with `seen` bytes a second.
     pub(super) fn of(now: Instant, cx: &Context<'_>, tree: &Tree, seen: u64) -> Self {
         let load = tree.load();
@@ -98,7 +98,7 @@ struct Demand {
 }
 
 impl Demand {
-    fn of<'a>(uses: impl Iterator<Item = &'a Use> + Clone, carries: f64) -> Self {
+    fn of<'a>(uses: impl Iterator<Item = &'a TrackDemand> + Clone, carries: f64) -> Self {
         let heavy = uses.clone().filter(|of| of.is_heavy(carries)).count();
         let firsts = uses.clone().map(|of| of.first() as f64).sum();
         Self { total_rate: uses.map(|of| of.takes() as f64).sum(), heavy, firsts }
@@ -107,7 +107,7 @@ impl Demand {
 
 /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
 /// the children need more than [`SHARE_OF_TWO`] of the estimate, which may be too high.
-pub(super) fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
+pub(super) fn fitting(uses: &[TrackDemand], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
     let inherited = uses.iter().filter_map(|of| of.inherited).min();
     let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
         return vec![u16::MAX; uses.len()];
@@ -152,8 +152,8 @@ pub(super) fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<
 
 /// The bandwidth for two children of the only heavy track and for all light tracks, if the uplink carries that; otherwise 0. See
 /// [`Load::fitting_into`].
-fn room_for_two(uses: &[Use], carries: f64) -> f64 {
-    let (heavy, light): (Vec<&Use>, Vec<&Use>) = uses.iter().partition(|of| of.is_heavy(carries));
+fn room_for_two(uses: &[TrackDemand], carries: f64) -> f64 {
+    let (heavy, light): (Vec<&TrackDemand>, Vec<&TrackDemand>) = uses.iter().partition(|of| of.is_heavy(carries));
     let [only] = heavy[..] else { return 0.0 };
     let room = 2.0 * only.rate as f64 + light.iter().map(|of| of.takes() as f64).sum::<f64>();
     if room <= SHARE_OF_TWO * carries { room } else { 0.0 }
@@ -161,7 +161,7 @@ fn room_for_two(uses: &[Use], carries: f64) -> f64 {
 
 /// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones. Further children go before first
 /// ones, and those of the heaviest track first.
-fn cut(uses: &mut [Use], carries: f64, room: f64) {
+fn cut(uses: &mut [TrackDemand], carries: f64, room: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > LIGHT_TRACK_FRACTION * carries);
         let room = if has_several { room } else { SHARE_ALONE * carries };

@@ -93,8 +93,8 @@ impl Star {
     }
 }
 
-const fn uses(mbit: u64, staying: u16) -> Use {
-    Use {
+const fn uses(mbit: u64, staying: u16) -> TrackDemand {
+    TrackDemand {
         rate: mbit * MBIT,
         unpaced: 0,
         staying,
@@ -106,7 +106,7 @@ const fn uses(mbit: u64, staying: u16) -> Use {
     }
 }
 
-fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
+fn fitting(uses: &[TrackDemand], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
     share::fitting(uses, estimate.map(|mbit| mbit * MBIT), is_cut)
 }
 
@@ -299,36 +299,41 @@ fn a_limit_ends_if_a_child_that_lagged_turns_out_to_be_in_another_site() {
 
 #[test]
 fn an_inherited_estimate_limits_admission_and_sheds_nobody() {
-    let inherits = |staying| Use { inherited: Some(100 * MBIT), ..uses(20, staying) };
+    let inherits = |staying| TrackDemand { inherited: Some(100 * MBIT), ..uses(20, staying) };
     assert_eq!([0, 6].map(|staying| fitting(&[inherits(staying)], None, false)), [[3], [6]]);
-    assert_eq!(fitting(&[inherits(0), Use { least: 1, ..uses(20, 23) }], None, true)[1], 3, "also for own tracks");
+    assert_eq!(
+        fitting(&[inherits(0), TrackDemand { least: 1, ..uses(20, 23) }], None, true)[1],
+        3,
+        "also for own tracks"
+    );
 }
 
 #[test]
 fn tracks_share_an_uplink_and_reliable_ones_give_way_first() {
-    assert_eq!(fitting(&[uses(20, 3), Use { reliable: true, ..uses(10, 6) }], Some(100), true), [3, 1]);
+    assert_eq!(fitting(&[uses(20, 3), TrackDemand { reliable: true, ..uses(10, 6) }], Some(100), true), [3, 1]);
     // An unpaced track has no rate to fit.
     assert_eq!(fitting(&[uses(20, 2), uses(0, 1)], Some(100), true), [3, u16::MAX]);
 }
 
 #[test]
 fn paced_tracks_make_room_for_an_unpaced_one_that_this_uplink_limits() {
-    let beside =
-        |mbit: u64, uplink| fitting(&[uses(15, 5), Use { unpaced: mbit * MBIT, ..uses(0, 1) }], Some(uplink), false)[0];
+    let beside = |mbit: u64, uplink| {
+        fitting(&[uses(15, 5), TrackDemand { unpaced: mbit * MBIT, ..uses(0, 1) }], Some(uplink), false)[0]
+    };
     assert_eq!([beside(20, 100), beside(60, 100), beside(95, 100)], [2, 1, 1]);
     assert!(beside(20, 1_000) > 32, "another link limits it");
 }
 
 #[test]
 fn a_track_that_comes_second_gets_its_part() {
-    let share = |first: Use, second: Use| fitting(&[first, second], Some(100), false);
-    let (live, reliable) = (uses(9, 7), Use { reliable: true, ..uses(9, 7) });
+    let share = |first: TrackDemand, second: TrackDemand| fitting(&[first, second], Some(100), false);
+    let (live, reliable) = (uses(9, 7), TrackDemand { reliable: true, ..uses(9, 7) });
     assert_eq!(share(live, uses(11, 0)), [7, 3]);
     assert_eq!(share(live, uses(11, 3)), [4, 3], "together they took too much");
     assert_eq!(share(reliable, uses(11, 0)), [7, 6], "a live track comes first");
     assert_eq!(share(reliable, uses(11, 6)), [1, 6]);
     assert_eq!(
-        share(uses(90, 1), Use { rate: MBIT / 10, ..uses(0, 0) }),
+        share(uses(90, 1), TrackDemand { rate: MBIT / 10, ..uses(0, 0) }),
         [1, 20],
         "a light track passes beside a heavy one"
     );
@@ -336,11 +341,11 @@ fn a_track_that_comes_second_gets_its_part() {
 
 #[test]
 fn the_first_child_of_a_track_comes_before_further_children_of_others() {
-    let fit = |uses: &[Use], is_cut| fitting(uses, Some(100), is_cut);
+    let fit = |uses: &[TrackDemand], is_cut| fitting(uses, Some(100), is_cut);
     assert_eq!(fit(&[uses(10, 7), uses(50, 0)], false), [7, 1]);
     assert_eq!(fit(&[uses(15, 3), uses(50, 1)], true)[1], 1, "the heaviest track keeps its only child");
     assert_eq!(fit(&[uses(80, 1), uses(20, 0)], false), [1, 0], "an equal share displaces no first child");
-    assert_eq!(fit(&[uses(10, 7), Use { reliable: true, ..uses(40, 1) }], true), [7, 0], "live children stay");
+    assert_eq!(fit(&[uses(10, 7), TrackDemand { reliable: true, ..uses(40, 1) }], true), [7, 0], "live children stay");
     let beside_many = fit(&[uses(60, 1), uses(2, 9), uses(2, 9), uses(2, 9), uses(2, 9)], true);
     assert!(beside_many[0] == 1 && 60 + 2 * beside_many[1..].iter().sum::<u16>() <= 95, "{beside_many:?}");
 }
@@ -356,7 +361,8 @@ fn without_a_full_uplink_children_stay_unless_an_error_of_the_estimate_would_ove
 
 #[test]
 fn a_subscriber_without_a_place_gets_the_headroom_or_a_slow_parent() {
-    let fit = |mbit, staying, is_needed| fitting(&[Use { is_needed, ..uses(mbit, staying) }], Some(100), false)[0];
+    let fit =
+        |mbit, staying, is_needed| fitting(&[TrackDemand { is_needed, ..uses(mbit, staying) }], Some(100), false)[0];
     assert_eq!([fit(20, 3, false), fit(20, 3, true), fit(20, 4, true)], [3, 4, 4]);
     assert_eq!([fit(150, 0, false), fit(150, 0, true)], [0, 1]);
 }
@@ -364,7 +370,7 @@ fn a_subscriber_without_a_place_gets_the_headroom_or_a_slow_parent() {
 #[test]
 fn more_than_two_children_need_a_rate_and_evidence_about_the_uplink() {
     let mut uplink = Uplink::new(Instant::now());
-    let slide = Use { rate: 5_000, ..uses(0, 0) };
+    let slide = TrackDemand { rate: 5_000, ..uses(0, 0) };
     let proven = |uplink: &Uplink| [uses(0, 0), slide, uses(10, 0)].map(|demand| uplink.proven_children(demand));
     assert_eq!(proven(&uplink), [2, 2, 2]);
     uplink.capacity.note_sent(60 * MBIT);

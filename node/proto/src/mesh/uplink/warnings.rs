@@ -85,7 +85,7 @@ impl Uplink {
 }
 
 /// The other members of `tree`, by their rows.
-fn followers<'a>(cx: &Context<'a>, tree: &Tree) -> Vec<(&'a Row, &'a TrackEntry)> {
+fn subscribers<'a>(cx: &Context<'a>, tree: &Tree) -> Vec<(&'a Row, &'a TrackEntry)> {
     let others = cx.table.iter_live().filter(|row| row.peer != cx.me);
     others.filter_map(|row| Some((row, row.tracks.get(tree.track())?))).collect()
 }
@@ -96,16 +96,16 @@ fn is_short_of_bandwidth(cx: &Context<'_>, tree: &Tree, own: u64) -> bool {
     !load.is_light()
         && !load.is_unpaced()
         && (is_overbooked(&load, tree.children().count() as u64, own)
-            || followers(cx, tree).iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry)))
+            || subscribers(cx, tree).iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry)))
 }
 
 /// The bytes a second that could reach all subscribers of `tree`.
 fn deliverable_rate(cx: &Context<'_>, tree: &Tree, own: u64) -> u64 {
-    let followers = followers(cx, tree);
+    let subscribers = subscribers(cx, tree);
     // Assume this node's estimate for nodes that have none.
-    let relays = followers.iter().filter(|(row, _)| row.capacity > 0);
+    let relays = subscribers.iter().filter(|(row, _)| row.capacity > 0);
     let uplinks: Vec<u64> = relays.map(|(row, _)| row.uplink.unwrap_or(own)).collect();
-    (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64
+    (SHARE * greatest_rate(own, &uplinks, subscribers.len()) as f64) as u64
 }
 
 /// Whether a subscriber has no parent, or more children than its uplink carries.
@@ -121,14 +121,14 @@ const fn is_overbooked(load: &Load, children: u64, carries: u64) -> bool {
     children.saturating_mul(load.rate) > carries
 }
 
-/// The greatest track rate at which the uplinks of `origin` and `relays` can together feed all `followers`.
-fn greatest_rate(origin: u64, relays: &[u64], followers: usize) -> u64 {
+/// The greatest track rate at which the uplinks of `origin` and `relays` can together feed all `subscribers`.
+fn greatest_rate(origin: u64, relays: &[u64], subscribers: usize) -> u64 {
     let mut fits = 0;
     let mut most = origin;
     while fits < most {
         let rate = most - (most - fits) / 2;
         let places = relays.iter().map(|carries| carries / rate).fold(origin / rate, u64::saturating_add);
-        if places >= followers as u64 { fits = rate } else { most = rate - 1 }
+        if places >= subscribers as u64 { fits = rate } else { most = rate - 1 }
     }
     fits
 }

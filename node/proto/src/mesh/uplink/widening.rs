@@ -14,7 +14,7 @@ use banyan_tree::{Input, LIGHT_BYTES_PER_S, Tree};
 use super::{
     Action, Context, Uplink,
     shape::usual_uplink,
-    share::{self, Use},
+    share::{self, TrackDemand},
 };
 use crate::mesh::CAPACITY_CEILING;
 
@@ -82,7 +82,7 @@ fn is_full(tree: &Tree, proven: u16) -> bool {
 impl Uplink {
     /// The number of children that this node may admit to a track of this `demand`, apart from the limit that an uplink estimate
     /// sets.
-    pub(super) fn proven_children(&self, demand: Use) -> u16 {
+    pub(super) fn proven_children(&self, demand: TrackDemand) -> u16 {
         if demand.rate == 0 {
             return UNPROVEN_CHILDREN;
         }
@@ -92,7 +92,9 @@ impl Uplink {
         }
         let known = self.rate().unwrap_or_else(|| self.capacity.known().max(self.capacity.card.speed.unwrap_or(0)));
         let rate = if is_light { HD_VIDEO_BYTES_PER_S } else { demand.rate };
-        match share::fitting(&[Use { rate, staying: 0, is_needed: false, ..demand }], Some(known.max(1)), false)[0] {
+        match share::fitting(&[TrackDemand { rate, staying: 0, is_needed: false, ..demand }], Some(known.max(1)), false)
+            [0]
+        {
             CAPACITY_CEILING.. => u16::MAX,
             fitting => fitting.max(UNPROVEN_CHILDREN),
         }

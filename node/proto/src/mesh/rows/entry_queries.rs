@@ -1,4 +1,4 @@
-//! Standing queries (subscriptions) between linked nodes for the track entries (*parts*) that their rows do not list.
+//! Standing queries (subscriptions) between linked nodes for the track entries that their rows do not list.
 //!
 //! A row omits tracks that do not fit (it then has a digest of them), and in a large mesh most followed tracks (it is then
 //! *sparse*, see [`super::budget`]). A node asks a linked peer about each local track that matches the peer's digest. If the
@@ -35,11 +35,11 @@ pub(in crate::mesh) const MESSAGE_TRACKS: usize = 512;
 const FEW_LINKS: usize = 16;
 
 /// A node's entry (role and tree position) for a track; `None` if it is not in the track or has nothing to offer.
-type Part = (TrackName, Option<TrackEntry>);
+type ReportedEntry = (TrackName, Option<TrackEntry>);
 
 /// The state of the track queries on all links.
 #[derive(Debug, Default)]
-pub(in crate::mesh) struct Parts {
+pub(in crate::mesh) struct EntryQueries {
     links: BTreeMap<PeerId, Exchange>,
     /// Tracks whose local entries have changed since the last round.
     changed_tracks: BTreeSet<TrackName>,
@@ -74,12 +74,12 @@ struct Exchange {
 
 impl Exchange {
     /// The peer's last responses that have an entry.
-    fn answers(&self) -> Vec<Part> {
+    fn answers(&self) -> Vec<ReportedEntry> {
         self.own_queries.iter().filter_map(|(track, answer)| Some((track.clone(), Some(answer.clone()??)))).collect()
     }
 }
 
-impl Parts {
+impl EntryQueries {
     fn schedule_round(&mut self, at: Instant) {
         let at = self.paused_until.map_or(at, |until| at.max(until));
         self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
@@ -124,22 +124,22 @@ fn is_same_offer(one: Option<&TrackEntry>, other: Option<&TrackEntry>) -> bool {
 }
 
 impl Mesh {
-    pub(in crate::mesh) fn on_parts_link_up(&mut self, now: Instant, peer: PeerId) {
+    pub(in crate::mesh) fn reset_entry_queries(&mut self, now: Instant, peer: PeerId) {
         // Reset the queries: the peer may have lost the previous connection without this node noticing.
-        let link = self.parts.links.entry(peer).or_default();
+        let link = self.entry_queries.links.entry(peer).or_default();
         link.own_queries = BTreeMap::new();
         link.query_inputs = None;
         if self.needs_queries() {
-            self.parts.schedule_round(now);
+            self.entry_queries.schedule_round(now);
         }
     }
 
-    pub(in crate::mesh) fn on_parts_link_down(&mut self, now: Instant, peer: PeerId) {
-        if let Some(link) = self.parts.links.remove(&peer) {
+    pub(in crate::mesh) fn end_entry_queries(&mut self, now: Instant, peer: PeerId) {
+        if let Some(link) = self.entry_queries.links.remove(&peer) {
             self.forget_offers(now, peer, link.own_queries.keys());
         }
         if self.needs_queries() {
-            self.parts.schedule_round(now + BATCH_DELAY);
+            self.entry_queries.schedule_round(now + BATCH_DELAY);
         }
     }
 
@@ -150,20 +150,21 @@ impl Mesh {
     }
 
     /// Schedules a round of queries if the trees or the table have changed. Called after each input and timeout.
-    pub(in crate::mesh) fn watch_parts(&mut self, now: Instant) {
-        let (table, trees) = self.parts.seen_revisions;
+    pub(in crate::mesh) fn schedule_entry_queries(&mut self, now: Instant) {
+        let (table, trees) = self.entry_queries.seen_revisions;
         if trees != self.trees.revision() || table != self.table().revision() && self.needs_queries() {
-            self.parts.schedule_round(now + BATCH_DELAY);
+            self.entry_queries.schedule_round(now + BATCH_DELAY);
         }
     }
 
     /// Runs one round: sends changed entries and updates the queries.
-    pub(in crate::mesh) fn exchange_parts(&mut self, now: Instant) {
-        self.parts.at = None;
-        self.parts.paused_until = Some(now + ROUND_INTERVAL * (1 + self.trees.len() / TREES_PER_INTERVAL) as u32);
-        self.send_changed_parts(now);
+    pub(in crate::mesh) fn exchange_entries(&mut self, now: Instant) {
+        self.entry_queries.at = None;
+        self.entry_queries.paused_until =
+            Some(now + ROUND_INTERVAL * (1 + self.trees.len() / TREES_PER_INTERVAL) as u32);
+        self.send_changed_entries(now);
         let mut stepped = self.trees.take_stepped();
-        stepped.append(&mut self.parts.new_lookups);
+        stepped.append(&mut self.entry_queries.new_lookups);
         self.searches.lookups.retain(|track, (_, until)| {
             if *until <= now {
                 stepped.insert(track.clone());
@@ -171,58 +172,58 @@ impl Mesh {
             *until > now
         });
         self.update_queries(now, &stepped);
-        self.parts.seen_revisions = (self.table().revision(), self.trees.revision());
+        self.entry_queries.seen_revisions = (self.table().revision(), self.trees.revision());
         let listing_at = self.update_listed_tracks(now, &stepped);
         for at in [listing_at, self.search(now), self.request_slot(now)].into_iter().flatten() {
-            self.parts.schedule_round(at);
+            self.entry_queries.schedule_round(at);
         }
     }
 
     // --- Answering ---------------------------------------------------------------------------
 
     /// This node's entry for `track`, as sent to peers. In a large mesh (sparse row) it is `None` until the node is in the tree.
-    fn own_offer(&self, track: &TrackName) -> Part {
+    fn own_offer(&self, track: &TrackName) -> ReportedEntry {
         let entry = self.trees.get(track).and_then(Tree::entry);
         (track.clone(), entry.filter(|entry| entry.depth.is_some() || !self.budget.is_sparse()))
     }
 
-    fn send_changed_parts(&mut self, now: Instant) {
-        let changed_tracks = std::mem::take(&mut self.parts.changed_tracks);
+    fn send_changed_entries(&mut self, now: Instant) {
+        let changed_tracks = std::mem::take(&mut self.entry_queries.changed_tracks);
         // After a row change, add all own entries to the table again. The previous row may have overridden some of them.
         let version = self.table().row(&self.me).map(|row| (row.incarnation, row.version));
-        let is_new_row = std::mem::replace(&mut self.parts.own_row, version) != version;
+        let is_new_row = std::mem::replace(&mut self.entry_queries.own_row, version) != version;
         let mut own: Vec<&TrackName> = changed_tracks.iter().collect();
         if is_new_row {
             own.extend(self.trees.keys());
         }
         let own = own.into_iter().map(|track| (track.clone(), self.trees.get(track).and_then(Tree::entry)));
         self.gossip.merge_unlisted(now, self.me, &own.collect::<Vec<_>>());
-        let mut news: Vec<Part> = changed_tracks.iter().map(|track| self.own_offer(track)).collect();
+        let mut news: Vec<ReportedEntry> = changed_tracks.iter().map(|track| self.own_offer(track)).collect();
         news.retain(|(track, entry)| {
             let before = match entry {
-                Some(entry) => self.parts.last_sent.insert(track.clone(), entry.clone()),
-                None => self.parts.last_sent.remove(track),
+                Some(entry) => self.entry_queries.last_sent.insert(track.clone(), entry.clone()),
+                None => self.entry_queries.last_sent.remove(track),
             };
             !self.budget.is_sparse() || !is_same_offer(before.as_ref(), entry.as_ref())
         });
-        let mut told: Vec<(PeerId, Vec<Part>)> = Vec::new();
-        for (peer, link) in &self.parts.links {
+        let mut told: Vec<(PeerId, Vec<ReportedEntry>)> = Vec::new();
+        for (peer, link) in &self.entry_queries.links {
             let asked = news.iter().filter(|(track, _)| link.peer_queries.contains(track));
             told.push((*peer, asked.cloned().collect()));
         }
-        for (peer, parts) in told {
-            self.send_parts(peer, &parts);
+        for (peer, entries) in told {
+            self.send_entries(peer, &entries);
         }
     }
 
-    fn send_parts(&mut self, to: PeerId, parts: &[Part]) {
-        for parts in parts.chunks(MESSAGE_TRACKS) {
-            self.send(to, Control::Parts(parts.to_vec()));
+    fn send_entries(&mut self, to: PeerId, entries: &[ReportedEntry]) {
+        for entries in entries.chunks(MESSAGE_TRACKS) {
+            self.send(to, Control::Entries(entries.to_vec()));
         }
     }
 
     pub(in crate::mesh) fn on_ask(&mut self, now: Instant, from: PeerId, more: &[TrackName], less: &[TrackName]) {
-        let link = self.parts.links.entry(from).or_default();
+        let link = self.entry_queries.links.entry(from).or_default();
         for track in less {
             link.peer_queries.remove(track);
         }
@@ -231,15 +232,15 @@ impl Mesh {
         link.peer_queries.extend(more.iter().cloned());
         // For a track with a pending change, respond with the entry that was sent last. Then all peers hold the same entry, and
         // the next round needs only one comparison to decide whether to update them.
-        let mut parts: Vec<Part> = Vec::new();
+        let mut entries: Vec<ReportedEntry> = Vec::new();
         for track in more {
-            if self.parts.changed_tracks.contains(track) {
-                parts.push((track.clone(), self.parts.last_sent.get(track).cloned()));
+            if self.entry_queries.changed_tracks.contains(track) {
+                entries.push((track.clone(), self.entry_queries.last_sent.get(track).cloned()));
             } else {
-                parts.push(self.own_offer(track));
+                entries.push(self.own_offer(track));
             }
         }
-        self.send_parts(from, &parts);
+        self.send_entries(from, &entries);
         for track in more.iter().chain(less) {
             self.note_demand(now, track);
         }
@@ -247,7 +248,7 @@ impl Mesh {
 
     /// Tells the tree of `track` how many linked peers ask about it.
     pub(in crate::mesh) fn note_demand(&mut self, now: Instant, track: &TrackName) {
-        let askers = self.parts.askers(track).count();
+        let askers = self.entry_queries.askers(track).count();
         let links = self.links.len();
         self.tree_input(now, track, banyan_tree::Input::Demand { askers, links });
     }
@@ -260,7 +261,7 @@ impl Mesh {
         if tree.is_some_and(|tree| tree.is_fast() && tree.state() != State::Origin) && self.budget.is_sparse() {
             return false;
         }
-        self.parts.askers(track).any(|peer| self.is_waiting(peer, track, epoch))
+        self.entry_queries.askers(track).any(|peer| self.is_waiting(peer, track, epoch))
     }
 
     /// Whether `peer`, which has asked for `track`, still lacks a place in the tree of `epoch`.
@@ -271,37 +272,37 @@ impl Mesh {
             return false;
         }
         match self.table().live(peer).and_then(|row| row.tracks.get(track)) {
-            Some(part) => part.role == Role::Member && (part.epoch != epoch || part.depth.is_none()),
+            Some(entry) => entry.role == Role::Member && (entry.epoch != epoch || entry.depth.is_none()),
             None => true,
         }
     }
 
     // --- Asking ------------------------------------------------------------------------------
 
-    pub(in crate::mesh) fn on_parts(&mut self, now: Instant, from: PeerId, mut parts: Vec<Part>) {
-        let Some(link) = self.parts.links.get_mut(&from) else { return };
-        parts.retain(|(track, part)| {
-            link.own_queries.get_mut(track).map(|answer| *answer = Some(part.clone())).is_some()
+    pub(in crate::mesh) fn on_entries(&mut self, now: Instant, from: PeerId, mut entries: Vec<ReportedEntry>) {
+        let Some(link) = self.entry_queries.links.get_mut(&from) else { return };
+        entries.retain(|(track, entry)| {
+            link.own_queries.get_mut(track).map(|answer| *answer = Some(entry.clone())).is_some()
         });
-        for (track, part) in &parts {
+        for (track, entry) in &entries {
             match self.gossip.table().live(&from) {
-                Some(row) if part.is_none() => self.searches.note_absent(track, row),
-                Some(row) if !is_same_offer(row.tracks.get(track), part.as_ref()) => {
+                Some(row) if entry.is_none() => self.searches.note_absent(track, row),
+                Some(row) if !is_same_offer(row.tracks.get(track), entry.as_ref()) => {
                     self.tree_input(now, track, banyan_tree::Input::Offer(from));
                 }
                 _ => {}
             }
         }
-        self.gossip.merge_unlisted(now, from, &parts);
-        for (track, entry) in parts {
+        self.gossip.merge_unlisted(now, from, &entries);
+        for (track, entry) in entries {
             self.learn_origin(now, track, entry);
         }
     }
 
     /// Puts the responses of linked peers back into the table, which drops them when a peer takes a new incarnation. A peer does
     /// that to refute a suspicion, and its tracks must not seem to have lost their publisher. A restart ends the link.
-    pub(in crate::mesh) fn restore_parts(&mut self, now: Instant) {
-        for (peer, link) in self.parts.links.iter_mut().filter(|(_, link)| !link.own_queries.is_empty()) {
+    pub(in crate::mesh) fn restore_entries(&mut self, now: Instant) {
+        for (peer, link) in self.entry_queries.links.iter_mut().filter(|(_, link)| !link.own_queries.is_empty()) {
             let Some(row) = self.gossip.table().live(peer) else { continue };
             if std::mem::replace(&mut link.incarnation, row.incarnation) != row.incarnation {
                 let mut answers = link.answers();
@@ -318,7 +319,7 @@ impl Mesh {
         }
         let Some(row) = self.table().live(&peer) else { return };
         let followed = tracks.filter(|track| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member));
-        let gone: Vec<Part> = followed.map(|track| (track.clone(), None)).collect();
+        let gone: Vec<ReportedEntry> = followed.map(|track| (track.clone(), None)).collect();
         if !gone.is_empty() {
             self.gossip.merge_unlisted(now, peer, &gone);
         }
@@ -336,7 +337,7 @@ impl Mesh {
         let mut sparse: Vec<_> = self.links.iter().filter(|(peer, _)| self.table().is_sparse(peer)).collect();
         sort::by_key(&mut sparse, |(_, link)| link.since);
         let few: BTreeSet<PeerId> = sparse.into_iter().take(FEW_LINKS).map(|(peer, _)| *peer).collect();
-        for peer in self.parts.links.keys().copied().collect::<Vec<_>>() {
+        for peer in self.entry_queries.links.keys().copied().collect::<Vec<_>>() {
             self.update_link_queries(now, peer, few.contains(&peer), &stepped);
         }
     }
@@ -350,7 +351,7 @@ impl Mesh {
         stepped: &[(&TrackName, Option<TrackKey>)],
     ) {
         let table = self.gossip.table();
-        let Some(link) = self.parts.links.get_mut(&peer) else { return };
+        let Some(link) = self.entry_queries.links.get_mut(&peer) else { return };
         let is_sparse = table.is_sparse(&peer);
         let row = table.live(&peer).filter(|row| is_sparse || row.has_digest() || !link.own_queries.is_empty());
         let Some(row) = row else {
