@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     history::{Fetch, HistoryMessage, Lending, history_share},
-    mesh::{Handed, Replica},
+    mesh::{HandoverState, Replica},
     relay::{Decoder, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
 };
 
@@ -80,7 +80,7 @@ impl World {
         let process = place.process.as_mut()?;
         let local = process.tracks.get_mut(track)?;
         local.history.replica.recall((now, self.now / MS), &process.mesh, (track, &mut local.epochs), &place.register);
-        let fetch = local.history.replica.tend(now, &mut process.mesh, track, &mut local.epochs).fetch?;
+        let fetch = local.history.replica.advance(now, &mut process.mesh, track, &mut local.epochs).fetch?;
         let holder = self.host_of(&fetch.holder())?;
         self.say(|| format!("{host} fetches from {holder}: {fetch:?}"));
         let conn = self.open_stream(host, holder, &fetch.opening(track.clone()));
@@ -133,7 +133,7 @@ impl World {
 
     pub(super) fn leave_if_handed_over(&mut self, host: u32) -> Option<()> {
         let process = self.process(host)?;
-        let is_pending = |local: &LocalTrack| local.history.replica.handed() == Some(Handed::Pending);
+        let is_pending = |local: &LocalTrack| local.history.replica.handover_state() == Some(HandoverState::Pending);
         if process.is_stopping && !process.tracks.values().any(is_pending) {
             process.is_stopping = false;
             self.leave(host);

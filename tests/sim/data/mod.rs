@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, ops::Bound, time::Instant};
 use banyan_gossip::TrackName;
 use banyan_proto::{
     history::Follow,
-    mesh::{Input, Whereabouts},
+    mesh::{Input, OrphanWatch},
     relay::{Epochs, Opening, epochs::PlaceId},
 };
 
@@ -53,7 +53,7 @@ pub(crate) struct LocalTrack {
     feeds: BTreeMap<(u32, u64), Feeding>,
     /// Streams of children that the tree has not judged yet.
     waiting: BTreeMap<(u32, u64), (ConnId, Opening)>,
-    whereabouts: Whereabouts,
+    orphan_watch: OrphanWatch,
     told: (u64, u64, u64, bool),
     sampled: Sampled,
     /// When the mesh was last told what was forwarded.
@@ -180,7 +180,7 @@ impl World {
             return;
         };
         if let Some(line) = local.epochs.line() {
-            let mut news = local.whereabouts.tend(now, &process.mesh, track, line.epoch, &mut line.lock());
+            let mut news = local.orphan_watch.update(now, &process.mesh, track, line.epoch, &mut line.lock());
             news |= line.lock().handle_timeout(now);
             let (epoch, (oldest, next, is_partial)) = (line.epoch, line.bounds());
             let brought: Vec<_> = if trial { line.lock().brought().collect() } else { Vec::new() };

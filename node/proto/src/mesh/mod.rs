@@ -21,6 +21,7 @@ mod inputs;
 mod io;
 mod links;
 pub mod message;
+mod orphan_watch;
 mod prefixes;
 mod replica;
 mod requests;
@@ -32,7 +33,6 @@ mod tests;
 mod trees;
 pub mod uplink;
 mod volunteer;
-mod whereabouts;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -65,16 +65,16 @@ pub use links::{
 };
 use links::{WatchEvent, backpressure::Backpressure, connector::Connector};
 pub use message::{ByeReason, Control};
+pub use orphan_watch::OrphanWatch;
 use prefixes::Prefixes;
 pub use prefixes::WatchId;
-pub use replica::{Handed, Replica, Tended};
+pub use replica::{HandoverState, Replica, ReplicaStep};
 use rows::{budget::Budget, entry_queries::EntryQueries, listing::Listing, search::Searches};
 use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
 pub use uplink::{lag::behind_if_blocked, probe::ProbeMessage};
 use volunteer::RelayRequestLimiter;
-pub use whereabouts::Whereabouts;
 
 /// Gossip, trees and links of one node.
 pub struct Mesh {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_proto::mesh::{Goal, Handed};
+use banyan_proto::mesh::{Goal, HandoverState};
 use banyan_system::{logging, text::some_of};
 use tokio::time::sleep;
 
@@ -58,11 +58,11 @@ impl Core {
 
     /// Leaves the mesh, once no handover is pending.
     pub(super) fn leave_if_handed_over(&mut self) {
-        if !self.awaits_only_heirs || !self.tracks_handed(Handed::Pending).is_empty() {
+        if !self.awaits_only_heirs || !self.tracks_handed(HandoverState::Pending).is_empty() {
             return;
         }
         self.awaits_only_heirs = false;
-        let unwanted = self.tracks_handed(Handed::ToNobody);
+        let unwanted = self.tracks_handed(HandoverState::NoHeir);
         if !unwanted.is_empty() {
             let tracks = some_of(&unwanted, NAMES_MAX, ", ");
             logging::info!(
@@ -70,7 +70,7 @@ impl Core {
                 "no peer took over the retained objects; they are lost unless another member has them"
             );
         }
-        let failed = self.tracks_handed(Handed::Failed);
+        let failed = self.tracks_handed(HandoverState::Failed);
         if !failed.is_empty() {
             let error =
                 NodeError::NotHandedOver(format!("the retained objects of {}", some_of(&failed, NAMES_MAX, ", ")));

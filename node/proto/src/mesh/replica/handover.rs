@@ -26,13 +26,13 @@ const HEIR_TRACKS_MAX: usize = TRACKS_MAX / 2;
 
 /// The state of a handover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Handed {
+pub enum HandoverState {
     /// A peer is being asked, or is copying.
     Pending,
     /// An heir has the objects, or there were none.
-    Over,
+    Done,
     /// No linked peer is able to take the objects, as when all nodes stop.
-    ToNobody,
+    NoHeir,
     /// A peer that might have taken the objects was silent or too slow.
     Failed,
 }
@@ -40,7 +40,7 @@ pub enum Handed {
 /// The stopping node's side.
 #[derive(Debug)]
 pub(super) struct Handover {
-    pub(super) state: Handed,
+    pub(super) state: HandoverState,
     began: Instant,
     heir: Option<Heir>,
     tried: BTreeSet<PeerId>,
@@ -56,7 +56,7 @@ struct Heir {
 }
 
 impl Handover {
-    pub(super) const fn new(now: Instant, state: Handed) -> Self {
+    pub(super) const fn new(now: Instant, state: HandoverState) -> Self {
         Self { state, began: now, heir: None, tried: BTreeSet::new(), has_met_silence: false }
     }
 
@@ -64,17 +64,17 @@ impl Handover {
         let Some(heir) = self.heir.as_mut().filter(|heir| heir.peer == from) else { return };
         match taking {
             Taking::Copying => heir.heard = now,
-            Taking::Done => self.state = Handed::Over,
+            Taking::Done => self.state = HandoverState::Done,
             Taking::Refused => self.heir = None,
         }
     }
 
-    pub(super) fn tend(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName) {
-        if self.state != Handed::Pending {
+    pub(super) fn advance(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName) {
+        if self.state != HandoverState::Pending {
             return;
         }
         if now >= self.began + HANDOVER_MAX {
-            self.state = Handed::Failed;
+            self.state = HandoverState::Failed;
             return;
         }
         if let Some(heir) = &self.heir
@@ -87,8 +87,8 @@ impl Handover {
             self.heir = self.choose_heir(mesh, name).map(|peer| Heir { peer, heard: now, next_query: now });
         }
         match &mut self.heir {
-            None if self.has_met_silence => self.state = Handed::Failed,
-            None => self.state = Handed::ToNobody,
+            None if self.has_met_silence => self.state = HandoverState::Failed,
+            None => self.state = HandoverState::NoHeir,
             Some(heir) if now >= heir.next_query => {
                 heir.next_query = now + ASK_INTERVAL;
                 mesh.send_history(heir.peer, name, HistoryMessage::Take);

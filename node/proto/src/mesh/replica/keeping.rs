@@ -8,7 +8,7 @@ use std::time::Instant;
 use banyan_gossip::{PeerId, TrackName};
 
 use super::{
-    Handed, Replica,
+    HandoverState, Replica,
     handover::{Handover, SILENCE_MAX},
     search::is_trusted,
 };
@@ -27,7 +27,8 @@ const FAILURES_MAX: u32 = 3;
 impl Replica {
     /// Whether this node must stay a member, if it is not the origin.
     pub fn is_needed<L: Line>(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>) -> bool {
-        if epochs.subscribers() > 0 || !self.givers.is_empty() || self.handed() == Some(Handed::Pending) {
+        if epochs.subscribers() > 0 || !self.givers.is_empty() || self.handover_state() == Some(HandoverState::Pending)
+        {
             return true;
         }
         self.charge.retain(|end| {
@@ -48,24 +49,25 @@ impl Replica {
     /// Begins to look for an heir of the kept objects, because the node stops.
     pub fn begin_handover<L: Line>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<L>) {
         let has_objects = !epochs.archive.kept_ends(now, epochs.line()).is_empty();
-        self.handover = Some(Handover::new(now, if has_objects { Handed::Pending } else { Handed::Over }));
+        self.handover =
+            Some(Handover::new(now, if has_objects { HandoverState::Pending } else { HandoverState::Done }));
         self.givers.clear();
-        self.tend_handovers(now, mesh, name);
+        self.advance_handovers(now, mesh, name);
     }
 
     /// The state of this node's handover; `None` unless the node stops.
     #[must_use]
-    pub fn handed(&self) -> Option<Handed> {
+    pub fn handover_state(&self) -> Option<HandoverState> {
         self.handover.as_ref().map(|handover| handover.state)
     }
 
     /// Advances the handovers. Returns whether this node takes part in one, on either side.
-    pub(super) fn tend_handovers(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName) -> bool {
+    pub(super) fn advance_handovers(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName) -> bool {
         self.givers.retain(|giver, heard| now < *heard + SILENCE_MAX && mesh.links.link(giver).is_some());
         if let Some(handover) = &mut self.handover {
-            handover.tend(now, mesh, name);
+            handover.advance(now, mesh, name);
         }
-        !self.givers.is_empty() || self.handed() == Some(Handed::Pending)
+        !self.givers.is_empty() || self.handover_state() == Some(HandoverState::Pending)
     }
 
     /// Answers a stopping peer that asks this node to be its heir.

@@ -20,7 +20,7 @@ use std::{
 use banyan_gossip::{PeerId, Role, TrackName, backoff};
 use banyan_tree::{Right, State, Tree};
 
-pub use self::handover::Handed;
+pub use self::handover::HandoverState;
 use self::{
     handover::Handover,
     reports::Reports,
@@ -74,20 +74,20 @@ pub struct Replica {
 /// The durable subscribers' waits and the current epoch, as a search found them.
 type Cause = (Vec<(Need, Position)>, Option<u64>);
 
-/// The result of [`Replica::tend`].
+/// The result of [`Replica::advance`].
 #[derive(Debug, Default)]
-pub struct Tended {
+pub struct ReplicaStep {
     /// A stream to open. Pass the fetch to [`Replica::on_fetched`] when the stream has ended, for whatever reason.
     pub fetch: Option<Fetch>,
     /// Whether the durable subscribers must be woken.
     pub has_news: bool,
-    /// Whether [`Replica::tend`] must be called again soon.
+    /// Whether [`Replica::advance`] must be called again soon.
     pub is_busy: bool,
 }
 
 impl Replica {
     /// Loads this node's earlier publications of the track from its `register`, once. Call it before each message and each call
-    /// of `tend`.
+    /// of `advance`.
     pub fn recall<L: Line>(
         &mut self,
         (now, wall_ms): (Instant, u64),
@@ -103,7 +103,7 @@ impl Replica {
         register.recall(now, wall_ms, name, running_epoch(mesh, name).unwrap_or(0), epochs);
     }
 
-    /// Handles a message from the linked peer `from`. Tend the replica and wake the durable subscribers afterwards.
+    /// Handles a message from the linked peer `from`. Advance the replica and wake the durable subscribers afterwards.
     pub fn on_message<L: Line>(
         &mut self,
         now: Instant,
@@ -168,21 +168,27 @@ impl Replica {
     }
 
     /// Does the work that is due. Call it several times a second, and after each message and fetch.
-    pub fn tend<L: Line>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &mut Epochs<L>) -> Tended {
-        let is_handing_over = self.tend_handovers(now, mesh, name);
-        self.tend_reports(now, mesh, name, epochs);
-        let mut tended = self.tend_search(now, mesh, name, epochs);
-        tended.is_busy |= is_handing_over;
-        tended
-    }
-
-    fn tend_search<L: Line>(
+    pub fn advance<L: Line>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,
         name: &TrackName,
         epochs: &mut Epochs<L>,
-    ) -> Tended {
+    ) -> ReplicaStep {
+        let is_handing_over = self.advance_handovers(now, mesh, name);
+        self.send_due_reports(now, mesh, name, epochs);
+        let mut step = self.advance_search(now, mesh, name, epochs);
+        step.is_busy |= is_handing_over;
+        step
+    }
+
+    fn advance_search<L: Line>(
+        &mut self,
+        now: Instant,
+        mesh: &mut Mesh,
+        name: &TrackName,
+        epochs: &mut Epochs<L>,
+    ) -> ReplicaStep {
         let is_current_kept = self.spread_keep(mesh, name, epochs);
         let is_kept = is_current_kept || self.is_offered;
         let live = live_epoch(mesh, name);
@@ -222,11 +228,11 @@ impl Replica {
         if self.search.is_none() && (must_copy || need.is_some() && is_due) {
             self.search = Some(Search::new(now, epochs));
         }
-        let mut tended = Tended { is_busy: need > Some(Need::Newer), has_news, fetch: None };
+        let mut step = ReplicaStep { is_busy: need > Some(Need::Newer), has_news, fetch: None };
         epochs.set_wanted(first_wanted(&waits));
         epochs.archive.awaits_holder &= need > Some(Need::Newer);
         let Some(search) = &mut self.search else {
-            return tended;
+            return step;
         };
         for (_, at) in &waits {
             if let Some(id) = at.id() {
@@ -239,25 +245,25 @@ impl Replica {
         search.add_members(now, mesh, name, epochs, Reach::Near);
         let awaits_answers = search.ask(now, mesh, name);
         if self.is_fetching || now < search.paused_until || awaits_answers && now < search.began + CHOICE_DELAY {
-            return Tended { is_busy: true, ..tended };
+            return ReplicaStep { is_busy: true, ..step };
         }
-        tended.fetch = match search.next_fetch(mesh, name, epochs, Scope::Wanted) {
+        step.fetch = match search.next_fetch(mesh, name, epochs, Scope::Wanted) {
             None if is_heir || must_copy && need <= Some(Need::Newer) => {
                 search.next_fetch(mesh, name, epochs, Scope::All)
             }
             fetch => fetch,
         };
-        self.is_fetching = tended.fetch.is_some();
+        self.is_fetching = step.fetch.is_some();
         if !self.is_fetching {
             self.release_givers(now, mesh, name, epochs);
         }
         if self.is_fetching || awaits_answers {
-            return Tended { is_busy: true, ..tended };
+            return ReplicaStep { is_busy: true, ..step };
         }
-        let Some(search) = &mut self.search else { return tended };
+        let Some(search) = &mut self.search else { return step };
         if need == Some(Need::Hole) && search.add_members(now, mesh, name, epochs, Reach::Wider) {
             search.ask(now, mesh, name);
-            return tended;
+            return step;
         }
         if need > Some(Need::Newer) {
             let entries = mesh.table().iter().filter_map(|(_, row)| row.tracks.get(name));
@@ -275,7 +281,7 @@ impl Replica {
                 let epoch = wait.1.epoch();
                 let searched_to = search.searched_to(mesh, name, epochs, wait.1);
                 epochs.archive.answer(*wait, searched_to, search.origin_next(now, mesh, name, epochs, epoch));
-                tended.has_news |= wait.0 > Need::Newer;
+                step.has_news |= wait.0 > Need::Newer;
             } else {
                 is_over = false;
             }
@@ -286,7 +292,7 @@ impl Replica {
                     member.ask_again(now);
                 }
             }
-            return tended;
+            return step;
         }
         if need <= Some(Need::Newer) && is_kept {
             self.copied = Some(epoch);
@@ -294,7 +300,7 @@ impl Replica {
         }
         self.search = None;
         self.last = Some(((waits, epoch), now));
-        Tended { has_news: true, is_busy: true, ..tended }
+        ReplicaStep { has_news: true, is_busy: true, ..step }
     }
 
     /// Applies the retention to the current ring, and tells the children. Returns whether the current publication has a
@@ -321,7 +327,7 @@ impl Replica {
     }
 
     /// Stores the result of a fetch. `new_line` creates the state of a publication of which this node has no ring. Afterwards,
-    /// call `tend` and wake the readers.
+    /// call `advance` and wake the readers.
     pub fn on_fetched<L: Line>(
         &mut self,
         now: Instant,

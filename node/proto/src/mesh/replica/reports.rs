@@ -36,13 +36,13 @@ pub(super) struct Reports {
 }
 
 impl Replica {
-    /// The reports that have reached this node as the origin. Take them after each message and each call of `tend`.
+    /// The reports that have reached this node as the origin. Take them after each message and each call of `advance`.
     pub fn take_reports(&mut self) -> Vec<SubscriberReport> {
         std::mem::take(&mut self.reports.arrived)
     }
 
     /// Reports the positions of the local named subscribers that are due.
-    pub(super) fn tend_reports<L: Line>(
+    pub(super) fn send_due_reports<L: Line>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,

@@ -109,9 +109,9 @@ impl Search {
         mesh: &Mesh,
         name: &TrackName,
         epochs: &Epochs<L>,
-        circle: Reach,
+        reach: Reach,
     ) -> bool {
-        let count = match circle {
+        let count = match reach {
             Reach::Near => ASKED_AT_ONCE,
             Reach::Wider => self.members.len() + ASKED_AT_ONCE,
         };
@@ -135,7 +135,7 @@ impl Search {
             }
             let is_linked = mesh.links.link(&peer).is_some();
             let is_in_reach = if is_member {
-                is_linked || circle == Reach::Wider || is_origin && !mesh.is_large()
+                is_linked || reach == Reach::Wider || is_origin && !mesh.is_large()
             } else {
                 is_linked && seeks_past
             };

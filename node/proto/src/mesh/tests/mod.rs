@@ -4,12 +4,12 @@ mod backpressure;
 mod bounds;
 mod crowd;
 mod many_tracks;
+mod orphan_watch;
 mod power_cut;
 mod prefixes;
 mod receipts;
 mod volunteers;
 mod watched_paths;
-mod whereabouts;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     history::{Fetch, HistoryMessage},
-    mesh::{Handed, Replica},
+    mesh::{HandoverState, Replica},
     relay::{Epochs, Opening},
     views::Event,
 };
@@ -52,7 +52,7 @@ impl Core {
         }
         let replica = &mut local.history.replica;
         replica.recall((now, now_ms()), &self.mesh, (track, &mut shared.lock().epochs), self.publications.register());
-        let tended = replica.tend(now, &mut self.mesh, track, &mut shared.lock().epochs);
+        let tended = replica.advance(now, &mut self.mesh, track, &mut shared.lock().epochs);
         if tended.has_news {
             shared.changed.ring();
         }
@@ -112,8 +112,8 @@ impl Core {
     }
 
     /// The tracks whose handover is in this state.
-    pub(in crate::core) fn tracks_handed(&self, state: Handed) -> Vec<String> {
-        let tracks = self.tracks.iter().filter(|(_, local)| local.history.replica.handed() == Some(state));
+    pub(in crate::core) fn tracks_handed(&self, state: HandoverState) -> Vec<String> {
+        let tracks = self.tracks.iter().filter(|(_, local)| local.history.replica.handover_state() == Some(state));
         tracks.map(|(track, _)| track.to_string()).collect()
     }
 

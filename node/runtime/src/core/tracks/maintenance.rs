@@ -172,7 +172,7 @@ impl Core {
             local.switch = state.take_switch().or(local.switch);
             local.memory.is_live = state.mode() == Mode::Live;
             state.set_share(self.shares.of(local.memory.is_live));
-            let mut news = local.orphan_watch.tend(now, &self.mesh, track, line.epoch, &mut state);
+            let mut news = local.orphan_watch.update(now, &self.mesh, track, line.epoch, &mut state);
             news |= state.handle_timeout(now);
             if state.is_awaited() {
                 // A resumed publication awaits its members as a new one does, but the node may not know its mesh yet.

@@ -20,7 +20,7 @@ use std::{
 use banyan_gossip::{Backoff, PeerId, TrackName};
 use banyan_proto::{
     history::Position,
-    mesh::{Mesh, RequestError, Whereabouts, inspect, offload::Volume},
+    mesh::{Mesh, OrphanWatch, RequestError, inspect, offload::Volume},
     relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
     views::Tracks,
 };
@@ -85,7 +85,7 @@ pub(super) struct LocalTrack {
     /// search. `None` unless a subscriber waits for that object.
     newest_search: Option<(Instant, Backoff)>,
     /// Which subscribers have lost their parent, and how long the origin waits for them.
-    orphan_watch: Whereabouts,
+    orphan_watch: OrphanWatch,
     lag: lag::TrackLag,
     health: health::Health,
     pulls: BTreeMap<StreamKey, Pulling>,
@@ -153,7 +153,7 @@ impl LocalTrack {
             served_for: ENDED_LINGER,
             joined: now,
             newest_search: None,
-            orphan_watch: Whereabouts::default(),
+            orphan_watch: OrphanWatch::default(),
             lag: lag::TrackLag::default(),
             health: health::Health::default(),
             pulls: BTreeMap::new(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{World, track};
 use crate::{
-    mesh::{Input, Whereabouts},
+    mesh::{Input, OrphanWatch},
     relay::{
         Mode, Start, Track, TrackConfig,
         track::{Read, ReaderKind},
@@ -16,7 +16,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Node 0 publishes as fast as it goes, and two others follow.
 struct Origin {
     world: World,
-    whereabouts: Whereabouts,
+    orphan_watch: OrphanWatch,
     track: Track,
 }
 
@@ -27,7 +27,7 @@ impl Origin {
         world.publish_and_subscribe(0);
         let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
         track.set_hurried(true);
-        Self { world, whereabouts: Whereabouts::default(), track }
+        Self { world, orphan_watch: OrphanWatch::default(), track }
     }
 
     /// A chain whose relay has died, and whose origin has no place for the orphan. Also returns who that is.
@@ -54,7 +54,7 @@ impl Origin {
             self.world.run(STEP);
             let (now, mesh) = (self.world.now, self.world.mesh(0));
             let epoch = mesh.tree(&track()).and_then(|tree| tree.source()).expect("it publishes").epoch;
-            self.whereabouts.tend(now, mesh, &track(), epoch, &mut self.track);
+            self.orphan_watch.update(now, mesh, &track(), epoch, &mut self.track);
         }
         self.track.may_publish(1) && self.track.publish(self.world.now, b"a") < self.track.stable()
     }

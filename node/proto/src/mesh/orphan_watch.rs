@@ -31,7 +31,7 @@ const FORMING_MAX: Duration = Duration::from_secs(2);
 
 /// Which subscribers of one track have lost their parent, and how long the origin waits for them.
 #[derive(Debug, Default)]
-pub struct Whereabouts {
+pub struct OrphanWatch {
     /// The epoch and the table's revision when the table was last read.
     last_read: (u64, u64),
     /// Followers that have had a parent. The value is the time at which the parent was lost; `None` while attached.
@@ -48,10 +48,10 @@ pub struct Whereabouts {
     last_decision: Option<(Instant, bool)>,
 }
 
-impl Whereabouts {
+impl OrphanWatch {
     /// Updates which subscribers `track` waits for. Call it several times a second. Returns whether the publisher or the parent
     /// must be notified.
-    pub fn tend(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epoch: u64, track: &mut Track) -> bool {
+    pub fn update(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epoch: u64, track: &mut Track) -> bool {
         if track.mode() != Mode::Reliable {
             return false;
         }
@@ -174,11 +174,11 @@ mod tests {
 
     /// The tenths of a second of an hour in which the origin waits, if there are orphans in some seconds.
     fn waited(has_orphans: impl Fn(u64) -> bool) -> Vec<u64> {
-        let (mut whereabouts, start) = (Whereabouts::default(), Instant::now());
+        let (mut orphan_watch, start) = (OrphanWatch::default(), Instant::now());
         let should_wait = |tenth: &u64| {
             let now = start + Duration::from_millis(100 * tenth);
-            whereabouts.wait_until = has_orphans(tenth / 10).then(|| now + ORPHAN_WAIT_MAX);
-            whereabouts.should_wait(now)
+            orphan_watch.wait_until = has_orphans(tenth / 10).then(|| now + ORPHAN_WAIT_MAX);
+            orphan_watch.should_wait(now)
         };
         (0..36_000).filter(should_wait).collect()
     }
