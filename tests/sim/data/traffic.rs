@@ -6,7 +6,7 @@ use banyan_gossip::TrackName;
 use banyan_proto::mesh::{
     Input, behind_if_blocked,
     offload::Volume,
-    uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
+    uplink::{Flow, SAMPLE_EVERY, TrackTraffic, Traffic},
 };
 
 use super::LocalTrack;
@@ -93,7 +93,7 @@ impl World {
         Some(())
     }
 
-    fn sample(&mut self, host: u32, track: TrackName, period: Duration) -> Option<Carried> {
+    fn sample(&mut self, host: u32, track: TrackName, period: Duration) -> Option<TrackTraffic> {
         let (now, instant) = (self.now, self.instant());
         let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
@@ -116,6 +116,6 @@ impl World {
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();
-        Some(Carried { track, arrived, held: sampled.held.take(now), flows })
+        Some(TrackTraffic { track, arrived, held: sampled.held.take(now), flows })
     }
 }

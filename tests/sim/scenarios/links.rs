@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    mesh::{Config, uplink::Card},
+    mesh::{Config, uplink::NetworkInterface},
     relay::Mode,
 };
 
@@ -40,7 +40,9 @@ pub(super) fn mesh(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u6
 pub(super) fn stations(world: &mut World, params: &Params, medium: u64) {
     start(world, params, |_| EQUAL);
     world.share_medium(1..world.hosts.len() as u32, medium);
-    world.with_mesh(0, |mesh, now| mesh.set_card(now, Card { speed: Some(LINK), ..Card::default() }));
+    world.with_mesh(0, |mesh, now| {
+        mesh.set_interface(now, NetworkInterface { speed: Some(LINK), ..NetworkInterface::default() })
+    });
     world.run(REST_S * SECOND);
 }
 

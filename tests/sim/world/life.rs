@@ -40,7 +40,7 @@ impl World {
         let mut mesh = Mesh::new(local, config, Arc::new(keys), rng, now);
         mesh.begin_trees_narrow();
         if place.uplink.is_none() {
-            mesh.set_card(now, mesh::uplink::Card { speed: Some(125_000_000), ..Default::default() });
+            mesh.set_interface(now, mesh::uplink::NetworkInterface { speed: Some(125_000_000), ..Default::default() });
         } else if self.options.probes {
             mesh.enable_probes(now);
         }

@@ -1,6 +1,6 @@
 //! Hosts whose links have a rate.
 
-use banyan_proto::mesh::uplink::Card;
+use banyan_proto::mesh::uplink::NetworkInterface;
 
 use super::{Event, World};
 use crate::{
@@ -21,7 +21,7 @@ impl World {
         let uplink = match self.hosts[host as usize].uplink {
             Some(uplink) => uplink,
             None => {
-                self.with_mesh(host, |mesh, now| mesh.set_card(now, Card::default()));
+                self.with_mesh(host, |mesh, now| mesh.set_interface(now, NetworkInterface::default()));
                 if self.options.probes {
                     self.with_mesh(host, |mesh, now| mesh.enable_probes(now));
                 }
@@ -43,7 +43,9 @@ impl World {
         for host in hosts {
             let place = &mut self.hosts[host as usize];
             (place.uplink, place.is_station) = (Some(uplink), true);
-            self.with_mesh(host, |mesh, now| mesh.set_card(now, Card { is_unwired: true, ..Card::default() }));
+            self.with_mesh(host, |mesh, now| {
+                mesh.set_interface(now, NetworkInterface { is_unwired: true, ..NetworkInterface::default() })
+            });
         }
     }
 

@@ -154,7 +154,7 @@ impl Core {
         {
             self.mesh.recall_uplink(now, self.uplinks.here());
         }
-        self.mesh.set_card(now, first.and_then(|first| network_paths.card_of(&first)).unwrap_or_default());
+        self.mesh.set_interface(now, first.and_then(|first| network_paths.card_of(&first)).unwrap_or_default());
         self.declare_site(now);
         self.mesh.handle_input(now, mesh::Input::Addresses(addresses));
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use banyan_gossip::sort;
-use banyan_proto::mesh::uplink::Card;
+use banyan_proto::mesh::uplink::NetworkInterface;
 use banyan_system::platform::{
     Medium,
     network::{is_card, medium, speed_mbit},
@@ -131,11 +131,11 @@ impl NetworkPaths {
     }
 
     /// The medium and the speed of the interface that has `address`.
-    pub fn card_of(&self, address: &Multiaddr) -> Option<Card> {
+    pub fn card_of(&self, address: &Multiaddr) -> Option<NetworkInterface> {
         let (quality, _) = self.interface_with(ip_of(address)?)?;
         let is_unwired = quality.medium != Medium::Wired;
         let speed = quality.speed_mbit.0.filter(|_| !is_unwired).map(|mbit| mbit.saturating_mul(125_000));
-        Some(Card { is_unwired, is_tunnel: quality.medium == Medium::Tunnel, speed })
+        Some(NetworkInterface { is_unwired, is_tunnel: quality.medium == Medium::Tunnel, speed })
     }
 
     /// The interface that has the local address `ip`.
@@ -272,7 +272,7 @@ mod tests {
     fn only_a_wired_card_has_a_speed() {
         let network_paths =
             machine(&[(Medium::Wired, Some(100), &["10.0.0.1/24"]), (Medium::Wireless, Some(866), &["10.0.1.1/24"])]);
-        let [cable, air] = [(false, Some(12_500_000)), (true, None)].map(|(is_unwired, speed)| Card {
+        let [cable, air] = [(false, Some(12_500_000)), (true, None)].map(|(is_unwired, speed)| NetworkInterface {
             is_unwired,
             is_tunnel: false,
             speed,

@@ -16,7 +16,7 @@ use crate::mesh::{
     census::{CENSUSES_MAX, Query},
     explain::{inspect, why},
     rows::budget::ENTRIES_MAX,
-    uplink::{Carried, Flow, Traffic},
+    uplink::{Flow, TrackTraffic, Traffic},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -208,7 +208,7 @@ fn lagging_children_cause_no_roll_call() {
             let flow = |child| Flow { child, bytes: rate / 20, behind: SECOND * tenth / 10, reach: None };
             let children = world.mesh(0).tree(&track()).expect("it publishes").children().map(|(child, _)| flow(child));
             let (flows, held) = (children.collect(), Duration::ZERO);
-            let tracks = vec![Carried { track: track(), arrived: rate / 10, held, flows }];
+            let tracks = vec![TrackTraffic { track: track(), arrived: rate / 10, held, flows }];
             world.input(origin, Input::Traffic(Traffic { tracks, packages: 0 }));
             world.run(SECOND / 10);
             let now = world.now;

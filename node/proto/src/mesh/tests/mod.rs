@@ -21,7 +21,7 @@ use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 
 use super::{
     Config, Control, Event, Input, Mesh, Output, Query, Statement,
-    uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
+    uplink::{Flow, SAMPLE_EVERY, TrackTraffic, Traffic},
 };
 use crate::relay::{Integrity, Mode, Terms};
 
@@ -367,7 +367,7 @@ impl World {
         while self.now < end {
             self.run(SAMPLE_EVERY);
             let flows = vec![Flow { child: self.order[1], bytes, behind: Duration::ZERO, reach: None }];
-            let carried = Carried { track: track(), arrived: bytes, held: SAMPLE_EVERY, flows };
+            let carried = TrackTraffic { track: track(), arrived: bytes, held: SAMPLE_EVERY, flows };
             self.input(self.order[0], Input::Traffic(Traffic { tracks: vec![carried], packages: 0 }));
         }
     }

@@ -6,7 +6,7 @@ use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{Input, LIGHT_BYTES_PER_S, State, Tree};
 
 use super::{
-    Action, Card, Context, Traffic, Uplink,
+    Action, Context, NetworkInterface, Traffic, Uplink,
     estimate::Source,
     load::Members,
     probe::{ProbeMessage, Prober},
@@ -114,7 +114,7 @@ impl Mesh {
     }
 
     /// Describes the network interface through which this node reaches its peers.
-    pub fn set_card(&mut self, now: Instant, card: Card) {
+    pub fn set_interface(&mut self, now: Instant, card: NetworkInterface) {
         if std::mem::replace(&mut self.uplink.capacity.card, card) != card {
             self.row_changed = true;
             self.settle(now);

@@ -9,7 +9,7 @@ const REFUTING_FACTOR: f64 = 1.25;
 
 /// The network interface through which this node reaches its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Card {
+pub struct NetworkInterface {
     /// Whether the interface is wireless or a tunnel.
     pub is_unwired: bool,
     /// Whether the interface is a tunnel.
@@ -34,7 +34,7 @@ pub(super) enum Source {
 /// The speed of this node's link, in bytes a second.
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
-    pub(super) card: Card,
+    pub(super) card: NetworkInterface,
     uplink: Option<(u64, Source)>,
     downlink: Option<u64>,
     /// The highest rates that traffic or probes (packet trains) have reached since the last measurement.

@@ -49,7 +49,7 @@ use congestion::Congestion;
 use context::{Action, Context};
 use egress::Egress;
 use estimate::Capacity;
-pub use estimate::Card;
+pub use estimate::NetworkInterface;
 use gauge::{Gauge, LagContext, Verdict};
 use probe::{Prober, Step};
 use share::TrackDemand;
@@ -63,14 +63,14 @@ use super::Link;
 #[derive(Debug, Clone, Default)]
 pub struct Traffic {
     /// The tracks that this node has a part in.
-    pub tracks: Vec<Carried>,
+    pub tracks: Vec<TrackTraffic>,
     /// Bytes sent for library packages.
     pub packages: u64,
 }
 
 /// One track's traffic since the last sample.
 #[derive(Debug, Clone)]
-pub struct Carried {
+pub struct TrackTraffic {
     /// The track.
     pub track: TrackName,
     /// Bytes that were published or came from the parent.
@@ -343,7 +343,7 @@ fn bytes_on_link(cx: &Context<'_>, traffic: &Traffic) -> u64 {
 
 /// Whether an unpaced track has a backlog here. That backlog builds up at the relay before the track's narrowest link,
 /// which may be far from the origin.
-fn has_unpaced_backlog(cx: &Context<'_>, carried: &Carried) -> bool {
+fn has_unpaced_backlog(cx: &Context<'_>, carried: &TrackTraffic) -> bool {
     let Some(tree) = cx.trees.get(&carried.track) else { return false };
     tree.load().is_unpaced() && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
 }

@@ -63,9 +63,11 @@ impl Star {
                 let behind = Duration::from_secs_f64(*behind / (need * MBIT) as f64);
                 flows.push(Flow { child: peer(child as u8), bytes: bytes as u64, behind, reach: None });
             }
-            let carried = Carried { track: track("cam"), arrived: per_step(need) as u64, held: Duration::ZERO, flows };
+            let carried =
+                TrackTraffic { track: track("cam"), arrived: per_step(need) as u64, held: Duration::ZERO, flows };
             let flows = carried.flows.iter().map(|flow| Flow { bytes: 0, behind: Duration::ZERO, ..*flow }).collect();
-            let light = self.has_light_track.then(|| Carried { track: track("log"), arrived: 0, flows, ..carried });
+            let light =
+                self.has_light_track.then(|| TrackTraffic { track: track("log"), arrived: 0, flows, ..carried });
             let traffic = Traffic { tracks: [carried].into_iter().chain(light).collect(), packages: 0 };
             let heard = |child: &PeerId| if self.silent == Some(*child) { begun } else { self.now };
             let lag_context = |_: &TrackName, child: &PeerId| match *child {
@@ -212,7 +214,7 @@ fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
     let now = star.now;
     let bytes = uplink * MBIT / 20 + 128 * 1024;
     let flows = (0..2).map(|child| Flow { child: peer(child), bytes, behind: Duration::ZERO, reach: None }).collect();
-    let carried = Carried { track: track("cam"), arrived: bytes, held: Duration::ZERO, flows };
+    let carried = TrackTraffic { track: track("cam"), arrived: bytes, held: Duration::ZERO, flows };
     star.gauge.note(
         star.now,
         &Traffic { tracks: vec![carried], packages: 0 },
@@ -390,7 +392,7 @@ fn rates(samples: u32, mut arrived: impl FnMut(u32) -> Option<u64>) -> Vec<Optio
     let rate = |sample| {
         let now = start + SAMPLE_EVERY * (sample + 1);
         if let Some(arrived) = arrived(sample) {
-            let carried = Carried { track: track("cam"), arrived, held: Duration::ZERO, flows: Vec::new() };
+            let carried = TrackTraffic { track: track("cam"), arrived, held: Duration::ZERO, flows: Vec::new() };
             meter.note(now, std::mem::replace(&mut since, now), &carried);
         }
         meter.rate()
@@ -431,7 +433,7 @@ fn a_chain_stays_while_the_star_would_not_carry_the_rate() {
     let (mut now, mut meter) = (Instant::now(), TrackMeter::default());
     let mut is_unpaced = |arrived: u64, children: usize, held: Duration| {
         let flows = vec![Flow { child: peer(1), bytes: arrived, behind: Duration::ZERO, reach: None }; children];
-        let carried = Carried { track: track("feed"), arrived, held, flows };
+        let carried = TrackTraffic { track: track("feed"), arrived, held, flows };
         for _ in 0..300 {
             now += SAMPLE_EVERY;
             meter.note(now, now - SAMPLE_EVERY, &carried);
@@ -449,7 +451,11 @@ fn a_track_whose_publisher_waits_most_of_the_time_is_unpaced() {
     let flow = Flow { child: peer(1), bytes: 10, behind: Duration::ZERO, reach: None };
     let mut note = |at: u64, held: u64, flows: &[Flow]| {
         let (now, held) = (start + Duration::from_millis(at), Duration::from_millis(held));
-        meter.note(now, now - SAMPLE_EVERY, &Carried { track: track("file"), arrived: 1, held, flows: flows.to_vec() });
+        meter.note(
+            now,
+            now - SAMPLE_EVERY,
+            &TrackTraffic { track: track("file"), arrived: 1, held, flows: flows.to_vec() },
+        );
         meter.is_unpaced
     };
     assert!(!(1..20).any(|step| note(step * 100, 100, &[])), "all children are on this machine");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use banyan_tree::LIGHT_BYTES_PER_S;
 
-use super::{Carried, SAMPLE_EVERY, recent::Recent};
+use super::{SAMPLE_EVERY, TrackTraffic, recent::Recent};
 
 /// A track is unpaced if its publisher is blocked for at least this long within half a second.
 const UNPACED_WAIT_MIN: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ pub(super) struct TrackMeter {
 
 impl TrackMeter {
     /// Records the sample for the time from `since` to `now`.
-    pub(super) fn note(&mut self, now: Instant, since: Instant, carried: &Carried) {
+    pub(super) fn note(&mut self, now: Instant, since: Instant, carried: &TrackTraffic) {
         // The window begins with the first object.
         if self.arrived.iter().next().is_some() {
             self.arrived.push(now, since, carried.arrived);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::TrackName;
 use banyan_proto::mesh::{
     self, behind_if_blocked,
-    uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
+    uplink::{Flow, SAMPLE_EVERY, TrackTraffic, Traffic},
 };
 use banyan_tree::Tree;
 
@@ -55,7 +55,7 @@ impl Core {
         let has_many = self.tracks.len() > MANY_TRACKS;
         let busy =
             self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
-        let mut tracks: Vec<Carried> = Vec::new();
+        let mut tracks: Vec<TrackTraffic> = Vec::new();
         for (track, local) in busy.filter(|(_, local)| !has_many || local.shared.line().is_some()) {
             tracks.push(local.sample(now, period, track, mesh.tree(track)));
             for (child, sent) in &local.sent {
@@ -69,7 +69,7 @@ impl Core {
     }
 
     /// The bytes of a sample that went to other sites.
-    fn bytes_to_other_sites(&self, carried: &Carried) -> u64 {
+    fn bytes_to_other_sites(&self, carried: &TrackTraffic) -> u64 {
         carried.flows.iter().filter(|flow| self.is_in_other_site(&flow.child)).map(|flow| flow.bytes).sum()
     }
 }
@@ -80,7 +80,7 @@ impl LocalTrack {
         self.feeds.values().any(|feeding| feeding.remote)
     }
 
-    fn sample(&mut self, now: Instant, period: Duration, track: &TrackName, tree: Option<&Tree>) -> Carried {
+    fn sample(&mut self, now: Instant, period: Duration, track: &TrackName, tree: Option<&Tree>) -> TrackTraffic {
         let (mut arrived, mut held) = (0, Duration::ZERO);
         let mut is_served = false;
         if let Some(line) = self.shared.line() {
@@ -121,6 +121,6 @@ impl LocalTrack {
             (arrived, held) = (0, Duration::ZERO);
             flows.iter_mut().for_each(|flow| flow.behind = Duration::ZERO);
         }
-        Carried { track: track.clone(), arrived, held, flows }
+        TrackTraffic { track: track.clone(), arrived, held, flows }
     }
 }
