@@ -1,4 +1,4 @@
-//! The announcement: an origin's signed statement that it publishes a track under an epoch.
+//! The announcement: an origin's signed statement that it publishes a track under an epoch (publication number).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The track *digest*: a Bloom filter (Bloom, 1970) of the tracks that do not fit into a row.
+//! The track *digest*: a Bloom filter (Bloom, 1970) of the tracks that do not fit into a row (gossiped peer-table entry).
 //!
 //! A row lists few tracks. For any other track the filter says only that the peer may be a member, so a node that looks for a
 //! parent asks the peer itself. About one match in a hundred is false.

@@ -12,7 +12,7 @@ use crate::{
 pub struct LocalPeer {
     /// The node's id.
     pub peer: PeerId,
-    /// The node's incarnation; must be greater than at any earlier start.
+    /// The node's incarnation (restart counter, as in SWIM); must be greater than at any earlier start.
     /// Take the stored one plus 1, or the Unix time in milliseconds if that is greater.
     pub incarnation: u64,
 }
@@ -24,10 +24,10 @@ pub struct LocalPeer {
 pub struct Config {
     /// The name of the mesh. Signatures are valid only in this mesh.
     pub mesh: MeshName,
-    /// Minimum interval between pushes. Ops that arrive meanwhile are sent as one batch.
+    /// Minimum interval between pushes. Ops (signed gossip updates) that arrive meanwhile are sent as one batch.
     pub coalesce: Duration,
     /// Number of links that forward other nodes' ops to this node. Each op arrives roughly that many times. Once the
-    /// table holds half of `table_rows_max` rows, the node uses one link less.
+    /// table holds half of `table_rows_max` rows (one per peer), the node uses one link less.
     pub feeds: usize,
     /// Least interval between publications of the own row, unless a change is urgent.
     pub row_interval: Duration,

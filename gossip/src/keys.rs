@@ -13,7 +13,7 @@ pub struct Signed<'a> {
 }
 
 impl<'a> Signed<'a> {
-    /// The data to sign for an encoded op.
+    /// The data to sign for an encoded op (signed gossip update).
     #[must_use]
     pub const fn op(mesh: &'a MeshName, op: &'a [u8]) -> Self {
         Self { kind: "op", mesh, body: op }

@@ -8,7 +8,7 @@ use crate::{PeerId, TrackName, op::SignedOp};
 pub const BUCKETS: usize = 256;
 /// Maximum number of entries in one digest.
 pub const DIGEST_ENTRIES_MAX: usize = 2_000;
-/// Maximum number of ops in one message.
+/// Maximum number of ops (signed gossip updates) in one message.
 pub const OPS_MAX: usize = 1_000;
 /// Maximum number of tracks in one `Want` request.
 pub const WANTED_MAX: usize = 8;
@@ -28,7 +28,7 @@ pub enum Message {
     /// The checksum of each bucket of the sender's table. The receiver responds with digests of the buckets that differ.
     #[serde(rename = "b")]
     Buckets(Vec<u64>),
-    /// The versions of the rows that the sender holds.
+    /// The versions of the rows (gossiped peer-table entries) that the sender holds.
     #[serde(rename = "d")]
     Digest(Digest),
     /// A request to stop forwarding other nodes' ops to the sender, which gets them over enough other links.
@@ -64,7 +64,7 @@ pub struct Digest {
 pub struct DigestEntry(
     /// The peer.
     pub PeerId,
-    /// The incarnation and version of the peer's row; zeros if the sender has no such row.
+    /// The incarnation (restart counter, as in SWIM) and version of the peer's row; zeros if the sender has no such row.
     pub (u64, u64),
     /// The incarnation that was certified dead.
     pub Option<u64>,

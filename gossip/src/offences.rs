@@ -1,5 +1,5 @@
 //! Rate-limited reports of protocol violations (*offences*). One is reported when it begins and then at intervals, not for each
-//! op.
+//! op (signed gossip update).
 
 use std::{
     collections::BTreeMap,

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Largest incarnation that a peer may give itself.
+/// Largest incarnation (restart counter, as in SWIM) that a peer may give itself.
 pub const INCARNATION_MAX: u64 = u64::MAX >> 1;
 /// Largest incarnation that a suspicion or death certificate may name. It is far below [`INCARNATION_MAX`], so that the
 /// accused node can still raise its incarnation, now and at every later restart.
@@ -57,7 +57,7 @@ pub struct OpId {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "nearly all ops are rows")]
 pub enum Op {
-    /// The author's row as it is now.
+    /// The author's row (gossiped peer-table entry) as it is now.
     #[serde(rename = "r")]
     Row(Row),
     /// The author has lost touch with a peer.

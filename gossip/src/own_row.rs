@@ -1,4 +1,4 @@
-//! This node's own row, and the rate limit on publishing it.
+//! This node's own row (gossiped peer-table entry), and the rate limit on publishing it.
 
 use std::time::{Duration, Instant};
 
@@ -60,7 +60,8 @@ impl Row {
         attached.map(|(track, entry)| (track, entry.origin, entry.epoch, entry.role, entry.free > 0))
     }
 
-    /// The row to publish as op `id`. Omits whatever exceeds a limit, since peers would reject the row otherwise.
+    /// The row to publish as op (signed gossip update) `id`. Omits whatever exceeds a limit, since peers would reject the row
+    /// otherwise.
     pub(crate) fn to_published(&self, id: OpId, presence: Presence) -> Self {
         let addresses = self.addresses.iter().filter(|address| address.len() <= ADDRESS_BYTES_MAX);
         let tags = self.tags.iter().filter(|(key, value)| tag_fits(key, value));

@@ -38,7 +38,7 @@ pub struct Row {
     pub peer: PeerId,
     /// The owner's incarnation. It grows at each restart, and each time that the owner refutes a suspicion.
     pub incarnation: u64,
-    /// Grows with each op of the owner within an incarnation.
+    /// Grows with each op (signed gossip update) of the owner within an incarnation.
     pub version: u64,
     /// Whether the owner is in the mesh or has left.
     pub presence: Presence,

@@ -98,7 +98,8 @@ pub(crate) struct Suspicions {
 }
 
 impl Suspicions {
-    /// Records an accusation against an incarnation of a peer. `own` says whether this node is the accuser.
+    /// Records an accusation against an incarnation (restart counter, as in SWIM) of a peer. `own` says whether this node is the
+    /// accuser.
     pub(crate) fn accuse(
         &mut self,
         now: Instant,

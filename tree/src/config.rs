@@ -34,7 +34,7 @@ impl Default for Config {
 
 /// Number of slots that only repairs may take. At most a quarter of the capacity is reserved in this way.
 pub const REPAIR_SLOTS: u16 = 2;
-/// A peer's free slots count only up to this number, whatever its row claims.
+/// A peer's free slots count only up to this number, whatever its row (gossiped peer-table entry) claims.
 pub(crate) const FREE_SLOTS_COUNTED_MAX: u16 = 32;
 /// Number of backup parents that a node chooses in advance; at most [`BACKUPS_MAX`](crate::BACKUPS_MAX).
 pub(crate) const BACKUPS_WANTED: usize = 3;

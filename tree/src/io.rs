@@ -38,7 +38,8 @@ pub trait Links {
     fn last_heard(&self, _peer: &PeerId) -> Option<Instant> {
         None
     }
-    /// The peers that feed this node on any track. They already hold a slot for this node, even if their rows show none free.
+    /// The peers that feed this node on any track. They already hold a slot for this node, even if their rows (gossiped
+    /// peer-table entries) show none free.
     fn feeders(&self) -> &[PeerId] {
         &[]
     }
@@ -55,7 +56,7 @@ pub trait Links {
 pub enum Input {
     /// This node publishes the track.
     Publish {
-        /// The epoch; must be greater than that of any earlier publication.
+        /// The epoch (publication number); must be greater than that of any earlier publication.
         epoch: u64,
     },
     /// The publication is complete: children are still served and accepted.
@@ -67,7 +68,7 @@ pub enum Input {
     Volunteer,
     /// This node no longer wants the track. The tree sends its children to other parents, then emits [`Output::Left`].
     Unsubscribe,
-    /// The node's ring can now serve the objects `oldest..next`. Pass this input at most 20 times a second.
+    /// The node's ring buffer can now serve the objects `oldest..next`. Pass this input at most 20 times a second.
     Ring {
         /// Oldest object id held.
         oldest: u64,
@@ -158,7 +159,8 @@ pub enum Input {
     CapacityChanged,
     /// The measured load of the track that this node publishes.
     Load(Load),
-    /// The node's uplink has bandwidth for at most `children_max` children of this track. Surplus children are shed at once.
+    /// The node's uplink has bandwidth for at most `children_max` children of this track. Surplus children are shed (told to find
+    /// another parent) at once.
     Fit {
         /// The maximum number of children.
         children_max: u16,
@@ -170,8 +172,8 @@ pub enum Input {
         /// The child.
         peer: PeerId,
     },
-    /// Whether the followed publication is reliable. Only then does this node accept orphans beyond its child limit, or wait for
-    /// a parent that can continue its stream without a gap.
+    /// Whether the followed publication is reliable. Only then does this node accept orphans (nodes that have lost their parent)
+    /// beyond its child limit, or wait for a parent that can continue its stream without a gap.
     Reliable(bool),
     /// Only a part of the newest object has arrived. This holds until the next [`Input::Ring`].
     NewestIsPartial,
@@ -197,7 +199,7 @@ pub enum Input {
     Vacate,
     /// Send this node's only child to the parent, if this node prefers to be a leaf.
     StepAside,
-    /// End one extra leaf beside a chain that no longer fits. The uplink estimates behind it may have been wrong.
+    /// End one extra leaf (a second child in a chain) that no longer fits. The uplink estimates behind it may have been wrong.
     ReviewExtraLeaves,
     /// New access rules. The tree drops children that may not follow the track, and leaves an origin that may not publish it.
     Rules(Arc<Rules>),

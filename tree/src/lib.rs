@@ -4,6 +4,8 @@
 //! chooses its own parent from the gossiped [`PeerTable`](banyan_gossip::table::PeerTable), and admits its own children.
 //! No node plans a tree. The example `grow_and_repair` drives ten nodes.
 //!
+//! A *member* is a node that subscribes to the track or relays it. To *feed* a node is to forward the track to it.
+//!
 //! # Driving a tree
 //! [`Tree`] is a sans-IO state machine: time, randomness, the table, the node's slots and its links are
 //! arguments.
@@ -11,7 +13,7 @@
 //! 1. Pass each event to [`Tree::handle_input`], or call [`Tree::handle_timeout`] when
 //!    [`Tree::poll_timeout`] is due (earlier or later does no harm).
 //! 2. Take every [`Output`] with [`Tree::poll_output`] and carry it out, in order.
-//! 3. On [`Output::RowChanged`], put [`Tree::entry`] into the node's own row.
+//! 3. On [`Output::RowChanged`], put [`Tree::entry`] into the node's own row (gossiped peer-table entry).
 //! 4. After [`Output::Left`], drop the tree.
 //!
 //! The driver also watches the links: [`Input::LinkUp`], [`Input::LinkDown`], and for a parent that no longer answers

@@ -109,8 +109,8 @@ pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
 /// Share of an uplink that the children of a rate-limited track may use. The rest is headroom for catching up.
 pub const SHARE: f64 = 0.7;
-/// Share of an uplink that two children of a single track may take. Children beyond this share are shed. An estimate may be a
-/// tenth too high.
+/// Share of an uplink that two children of a single track may take. Children beyond this share are shed (told to find another
+/// parent). An estimate may be a tenth too high.
 pub const SHARE_OF_TWO: f64 = 0.85;
 /// Share of an uplink that a single child may take.
 pub const SHARE_ALONE: f64 = 0.95;

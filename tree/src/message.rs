@@ -112,7 +112,8 @@ pub enum Message {
     /// The answer to a `RelayRequest`.
     #[serde(rename = "Summoned")]
     RelayResponse {
-        /// The reason for a refusal. `None` if the peer relays the track; its row will show when it has a free slot.
+        /// The reason for a refusal. `None` if the peer relays the track; its row (gossiped peer-table entry) will show when it
+        /// has a free slot.
         refused: Option<RelayRefusal>,
     },
 }
@@ -164,7 +165,7 @@ pub enum RefuseReason {
     TooDeep,
     /// The asker is an ancestor of the peer.
     Ancestor,
-    /// The peer's ring no longer holds the object that the asker needs.
+    /// The peer's ring buffer no longer holds the object that the asker needs.
     Behind,
     /// Both nodes have asked each other at the same time, and the peer is moving below the asker.
     Crossing,

@@ -49,7 +49,8 @@ impl Rules {
         if rules.len() > RULES_MAX { Err(RuleError::TooMany) } else { Ok(Self(rules)) }
     }
 
-    /// Whether `peer` has `right` on `track`. `tags` are the tags of the peer's row, or `None` if that row is not known.
+    /// Whether `peer` has `right` on `track`. `tags` are the tags of the peer's row (gossiped peer-table entry), or `None` if
+    /// that row is not known.
     #[must_use]
     pub fn allow(
         &self,

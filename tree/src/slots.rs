@@ -13,7 +13,7 @@ pub struct SlotPool {
     capacity: u16,
     /// The peers that hold a slot, each with the number of tracks on which it is a child.
     peers: BTreeMap<PeerId, u32>,
-    /// The peers that are shed because the capacity was lowered.
+    /// The peers that are shed (told to find another parent) because the capacity was lowered.
     shedding: BTreeSet<PeerId>,
 }
 

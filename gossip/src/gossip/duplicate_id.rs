@@ -1,5 +1,6 @@
 //! Detects a second node with the same key, for example after a data directory was copied. Each of the two nodes receives
-//! rows that carry its id but that it has not written. It then raises its incarnation above that of those rows.
+//! rows (gossiped peer-table entries) that carry its id but that it has not written. It then raises its incarnation (restart
+//! counter, as in SWIM) above that of those rows.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! The choice of this node's *feeds*: its eager-push links (as in Plumtree), which forward other nodes' ops to it.
+//! The choice of this node's *feeds*: its eager-push links (as in Plumtree), which forward other nodes' ops (signed gossip
+//! updates) to it.
 //!
 //! A peer is *near* if it is in this node's site, and *far* if it is in another. In a mesh of one site, the fastest links stay
 //! feeds and the slow ones are [pruned](super::push). With several sites, that would leave most nodes with far feeds, and each op
@@ -48,7 +49,7 @@ impl Gossip {
         if is_lowest { newcomer } else { first }
     }
 
-    /// Chooses the feeds anew if the row of `peer` may have changed which links are near.
+    /// Chooses the feeds anew if the row (gossiped peer-table entry) of `peer` may have changed which links are near.
     pub(super) fn on_row_changed(&mut self, peer: &PeerId) {
         let has_sites = self.table.has_sites();
         let is_linked = *peer == self.me || self.push.is_linked(peer);

@@ -53,7 +53,8 @@ impl Gossip {
         }
     }
 
-    /// Raises a suspicion of `peer` after contact was lost. No op is sent if enough nodes already accuse the peer.
+    /// Raises a suspicion of `peer` after contact was lost. No op (signed gossip update) is sent if enough nodes already accuse
+    /// the peer.
     pub(super) fn raise_suspicion(&mut self, now: Instant, peer: PeerId) {
         if self.presence == Presence::Left {
             return;

@@ -153,7 +153,7 @@ impl Gossip {
         self.accuser.take()
     }
 
-    /// This node's incarnation.
+    /// This node's incarnation (restart counter, as in SWIM).
     #[must_use]
     pub const fn incarnation(&self) -> u64 {
         self.incarnation
@@ -226,7 +226,8 @@ impl Gossip {
         }
     }
 
-    /// Pushes the ops that wait for their batch, so that a message which is sent next does not overtake them.
+    /// Pushes the ops (signed gossip updates) that wait for their batch, so that a message which is sent next does not overtake
+    /// them.
     pub fn flush(&mut self, now: Instant) {
         self.push.close_batch(now);
         self.push_if_due(now);

@@ -1,4 +1,4 @@
-//! Incoming ops: deduplication, verification, and their effect on the table.
+//! Incoming ops (signed gossip updates): deduplication, verification, and their effect on the table.
 
 use std::{cmp::Ordering, collections::BTreeMap, time::Instant};
 
@@ -53,7 +53,8 @@ impl Gossip {
         }
     }
 
-    /// Moves the death of each unknown peer ahead of its row, so that the peer does not appear to join.
+    /// Moves the death of each unknown peer ahead of its row (gossiped peer-table entry), so that the peer does not appear to
+    /// join.
     fn put_deaths_first(&self, hashed: &mut [(&SignedOp, &Op, u64)]) {
         for at in 1..hashed.len() {
             let (before, op) = (hashed[at - 1].1, hashed[at].1);
@@ -92,9 +93,9 @@ impl Gossip {
         applied
     }
 
-    /// Whether `op` was seen a moment ago; `id_hash` is the hash of its id. Most incoming ops are duplicates, and most of those stop
-    /// here. An op that comes directly from its author, was asked for, or has room now is always checked: a full table may have
-    /// seen the row before without storing it.
+    /// Whether `op` was seen a moment ago; `id_hash` is the hash of its id. Most incoming ops are duplicates, and most of those
+    /// stop here. An op that comes directly from its author, was asked for, or has room now is always checked: a full table may
+    /// have seen the row before without storing it.
     fn is_copy(&self, from: Option<PeerId>, op: &Op, id_hash: u64) -> bool {
         if from == Some(op.id().author) || !self.push.has_seen_op(id_hash) {
             return false;
@@ -281,7 +282,8 @@ impl Gossip {
         }
     }
 
-    /// Raises this node's incarnation above `incarnation`. Called when a received op about this node names that number.
+    /// Raises this node's incarnation (restart counter, as in SWIM) above `incarnation`. Called when a received op about this
+    /// node names that number.
     fn raise_incarnation(&mut self, now: Instant, incarnation: u64) {
         self.incarnation = incarnation.saturating_add(1).min(INCARNATION_MAX);
         self.version = 0;

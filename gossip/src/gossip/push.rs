@@ -1,4 +1,5 @@
-//! Eager-push broadcast (Plumtree): the queue of outgoing ops, and the choice of the links that carry them.
+//! Eager-push broadcast (Plumtree): the queue of outgoing ops (signed gossip updates), and the choice of the links that carry
+//! them.
 //!
 //! With flooding, a node would get each op once per link. So each node lets a few links *feed* it, and *prunes* the rest:
 //! it asks them to stop forwarding. A *graft* undoes a prune. This follows Plumtree (Leitão et al. 2007, "Epidemic
@@ -22,7 +23,8 @@ const PENDING_MAX: usize = 4096;
 /// Size of the cache that records which links delivered each op. An entry takes 16 bytes.
 const SEEN_OPS_MAX: usize = 4096;
 /// Maximum number of *prompt* links, which get new ops at once. Without a limit, a node with hundreds of links, such as a
-/// popular publisher, would fill its uplink. The other links get the ops after [`PUSH_DELAY`], and of each row only the newest.
+/// popular publisher, would fill its uplink. The other links get the ops after [`PUSH_DELAY`], and of each row (gossiped
+/// peer-table entry) only the newest.
 const PROMPT_MAX: usize = 16;
 /// Delay of pushes to the links beyond [`PROMPT_MAX`].
 const PUSH_DELAY: Duration = Duration::from_millis(500);

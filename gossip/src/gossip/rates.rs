@@ -1,4 +1,4 @@
-//! Token-bucket rate limits: for the ops of one author, and for table comparisons.
+//! Token-bucket rate limits: for the ops (signed gossip updates) of one author, and for table comparisons.
 
 use std::time::Instant;
 

@@ -1,8 +1,8 @@
-//! A cache of the rows and deaths that a node with a full table has recently forwarded, for anti-entropy.
+//! A cache of the rows (peer-table entries) and deaths that a node with a full table has recently forwarded, for anti-entropy.
 //!
 //! Two full tables share few rows, so a comparison of the tables seldom repairs a row that a push has missed. But every node
-//! forwards every op. So a node answers a comparison also with the versions that it has forwarded in the last minute, and keeps
-//! those ops for peers that lack them. In a quiet mesh this costs nothing.
+//! forwards every op (signed gossip update). So a node answers a comparison also with the versions that it has forwarded in the
+//! last minute, and keeps those ops for peers that lack them. In a quiet mesh this costs nothing.
 
 use std::{
     collections::{BTreeMap, VecDeque},

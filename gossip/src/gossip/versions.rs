@@ -1,7 +1,7 @@
 //! A set-associative cache of the newest row version of each peer that is not in the table.
 //!
-//! A node that forwards rows without storing them must remember which ones it has forwarded. Otherwise an old row would look
-//! new at every node, circulate forever, and crowd out the newer row.
+//! A node that forwards rows (peer-table entries) without storing them must remember which ones it has forwarded. Otherwise an
+//! old row would look new at every node, circulate forever, and crowd out the newer row.
 
 use crate::{PeerId, mix::mix_peer};
 
@@ -17,7 +17,7 @@ pub(super) struct Versions {
     places: Vec<[Place; WAYS]>,
 }
 
-/// A cache entry: half of a peer's hash, with the peer's newest incarnation and version.
+/// A cache entry: half of a peer's hash, with the peer's newest incarnation (restart counter, as in SWIM) and version.
 #[derive(Debug, Clone, Copy, Default)]
 struct Place {
     peer: u32,

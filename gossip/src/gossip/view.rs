@@ -1,7 +1,7 @@
 //! Partial-view membership: the choice of the peers that a table holds once it is *full* (at its row limit).
 //!
-//! Linked peers come first, then peers that are useful for this node's tracks, then a random sample of the rest. An op
-//! about any other peer is forwarded once, and not stored.
+//! Linked peers come first, then peers that are useful for this node's tracks, then a random sample of the rest. An op (signed
+//! gossip update) about any other peer is forwarded once, and not stored.
 
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ use crate::{
 
 /// A full table admits one in this many of the new peers that are neither linked nor useful.
 const ADMIT_ONE_IN: u8 = 16;
-/// The version recorded for a dead incarnation, so that none of its rows counts as new.
+/// The version recorded for a dead incarnation, so that none of its rows (gossiped peer-table entries) counts as new.
 const DEAD: u32 = u32::MAX;
 /// Maximum number of rows sampled to find one to evict.
 const PROBES_MAX: usize = 32;

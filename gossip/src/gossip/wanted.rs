@@ -1,8 +1,9 @@
-//! Requests for the row of a wanted track's origin, when the table is full and does not hold that row.
+//! Requests for the row (gossiped peer-table entry) of a wanted track's origin, when the table is full and does not hold that
+//! row.
 //!
-//! A pushed op is never resent, and full tables only update the rows that they hold. So a node that missed the origin's
-//! row would not get it until that row changes. Instead the node asks a few linked peers. They respond with the origin's
-//! row and the rows of some possible parents.
+//! A pushed op (signed gossip update) is never resent, and full tables only update the rows that they hold. So a node that missed
+//! the origin's row would not get it until that row changes. Instead the node asks a few linked peers. They respond with the
+//! origin's row and the rows of some possible parents.
 
 use std::time::{Duration, Instant};
 

@@ -107,7 +107,8 @@ impl<'a> Shared<'a> {
         digests.into_iter().map(Message::Digest).collect()
     }
 
-    /// The response to the peer's digest: the ops that the peer lacks. If this node lacks ops too, its own digest follows.
+    /// The response to the peer's digest: the ops (signed gossip updates) that the peer lacks. If this node lacks ops too, its
+    /// own digest follows.
     pub(crate) fn answer_digest(&self, theirs: &Digest) -> Vec<Message> {
         let covered: Option<BTreeSet<u8>> = theirs.buckets.as_ref().map(|buckets| buckets.iter().copied().collect());
         let known: BTreeMap<&PeerId, &DigestEntry> = theirs.entries.iter().map(|entry| (&entry.0, entry)).collect();

@@ -8,7 +8,8 @@ use crate::{PeerId, Row, TrackName};
 /// The changes of a table since they were last taken.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// The tracks whose entry in some live row has changed, and all tracks in the rows of `peers`.
+    /// The tracks whose entry in some live row (a peer's description of itself) has changed, and all tracks in the rows of
+    /// `peers`.
     pub tracks: BTreeSet<TrackName>,
     /// The peers whose status has changed, or any row field that trees use to rate them.
     pub peers: BTreeSet<PeerId>,

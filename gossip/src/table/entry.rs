@@ -1,4 +1,5 @@
-//! The table's entry for one peer, in two machine words: a shared row, and a box for rare fields.
+//! The table's entry for one peer, in two machine words: a shared row (the peer's description of itself), and a box for rare
+//! fields.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -68,7 +69,7 @@ impl Entry {
         Some((claim, signed))
     }
 
-    /// The incarnation that is certified dead.
+    /// The incarnation (restart counter, as in SWIM) that is certified dead.
     pub(crate) fn death_incarnation(&self) -> Option<u64> {
         self.death().map(|(claim, _)| claim.suspect_incarnation)
     }

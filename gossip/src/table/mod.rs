@@ -1,4 +1,5 @@
-//! The peer table, a state-based CRDT: for each peer, the newest row and the newest death certificate.
+//! The peer table, a state-based CRDT: for each peer, the newest row (its description of itself) and the newest death
+//! certificate.
 //!
 //! A merge keeps the greater value: rows compare by (incarnation, version), certificates by incarnation alone. So merging
 //! is commutative, associative and idempotent. A peer has left if its row says so. It is dead if the certificate covers
@@ -234,7 +235,7 @@ impl PeerTable {
         self.derived.tracks.publication(track, epoch, origin)
     }
 
-    /// Merges an op that carries a row. Returns whether the row was new.
+    /// Merges an op (signed gossip update) that carries a row. Returns whether the row was new.
     pub fn merge_row(&mut self, now: Instant, signed: SignedOp) -> bool {
         let peer = signed.row().map(|row| row.peer);
         peer.is_some_and(|peer| self.change(now, peer, |entry| entry.merge_row(signed)))

@@ -1,4 +1,5 @@
-//! An index of the live peers by the site that their rows name. A site is a group of nodes with no bottleneck link between them.
+//! An index of the live peers by the site that their rows (one per peer) name. A site is a group of nodes with no bottleneck link
+//! between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

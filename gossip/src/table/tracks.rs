@@ -1,5 +1,5 @@
 //! An index of each track's origins and possible parents.
-//! With it, choosing a parent among ten thousand peers reads only a few rows.
+//! With it, choosing a parent among ten thousand peers reads only a few rows (one per peer).
 //!
 //! The index has each publication (track, epoch, origin) with a live origin or a live attached member. For each
 //! publication it holds the rows with a free slot, sorted in the order in which to ask them: least depth first, ordinary

@@ -1,7 +1,7 @@
 //! Weighted random sampling of *candidates*: the live peers that could be this node's parent.
 //!
-//! The table's index of the publication is read in order until a few suitable rows are found: least depth first, then
-//! fewest children. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its link is slow. The draw is
+//! The table's index of the publication is read in order until a few suitable rows (one per peer) are found: least depth first,
+//! then fewest children. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its link is slow. The draw is
 //! weighted sampling without replacement (Efraimidis and Spirakis, 2006: the largest keys `u^(1/w)`). So nodes that
 //! choose at the same time prefer shallow parents, but do not all choose the same one. One call reads a few rows and
 //! their ancestors, however large the table is.

@@ -81,7 +81,7 @@ pub struct Candidate {
     pub peer: PeerId,
     /// The peer's distance from the origin, if it is attached.
     pub depth: Option<u8>,
-    /// Slots that a child of this track could get, by the peer's row.
+    /// Slots that a child of this track could get, by the peer's row (gossiped peer-table entry).
     pub free: u16,
     /// The peer's weight in the random draw: `free · ¼^depth`, less if its link is slow. 0 if the peer is not attached.
     pub weight: f64,

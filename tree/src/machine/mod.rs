@@ -64,9 +64,9 @@ pub struct Tree {
     /// Whether the parent's last heartbeat says that the origin is alive, and is valid until the next heartbeat.
     /// If so, `age` is ignored.
     has_lease: bool,
-    /// The range of objects that the ring can serve: `oldest..next`.
+    /// The range of objects that the ring buffer can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
-    /// Whether the ring has only a part of its newest object. A new parent must then send that object again.
+    /// Whether the ring buffer has only a part of its newest object. A new parent must then send that object again.
     is_newest_partial: bool,
     upstream: Upstream,
     children: Children,
@@ -170,7 +170,7 @@ impl Tree {
         self.push(Output::Event(event));
     }
 
-    /// The entry for this track in the row of `peer`.
+    /// The entry for this track in the row (gossiped peer-table entry) of `peer`.
     fn listed<'a>(&self, cx: &Context<'a>, peer: &PeerId) -> Option<&'a TrackEntry> {
         cx.peers.live(peer)?.tracks.get(&self.track)
     }

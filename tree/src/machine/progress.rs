@@ -1,4 +1,4 @@
-//! The recent progress of this node's ring, which shows whether a peer is far ahead of this node.
+//! The recent progress of this node's ring buffer, which shows whether a peer is far ahead of this node.
 //!
 //! A late joiner, or a node behind a full link, can be seconds behind the track. A peer that moved below such a node would get
 //! nothing until the node has caught up, and would take the pause for [withholding](super::upstream::withheld).
@@ -19,7 +19,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Records that the ring holds the objects below `next`.
+    /// Records that the ring buffer holds the objects below `next`.
     pub(super) fn note(&mut self, now: Instant, next: u64) {
         if self.period_start.is_none_or(|start| now >= start + PERIOD) {
             self.starts = [self.starts[1], self.next];

@@ -79,8 +79,8 @@ impl Shape {
         !self.is_light() && peers.live(peer).is_some_and(|row| row.prefers_leaf)
     }
 
-    /// Whether orphans are accepted beyond the child limit. On a live track a gap costs less than a surplus child, which would
-    /// delay this node's whole subtree.
+    /// Whether orphans (nodes that have lost their parent) are accepted beyond the child limit. On a live track a gap costs less
+    /// than a surplus child, which would delay this node's whole subtree.
     pub(crate) fn is_tight_and_reliable(&self) -> bool {
         self.is_tight() && self.is_lossless()
     }

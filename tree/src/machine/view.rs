@@ -46,7 +46,8 @@ impl Tree {
         })
     }
 
-    /// This node's entry for the track, to be published in its row; `None` if the node is not in the track.
+    /// This node's entry for the track, to be published in its row (gossiped peer-table entry); `None` if the node is not in the
+    /// track.
     #[must_use]
     pub fn entry(&self) -> Option<TrackEntry> {
         self.shown.clone()
@@ -162,7 +163,7 @@ impl Tree {
         self.fit.is_slow(now, child)
     }
 
-    /// Whether `child` is shed, and gets only the bandwidth that the other children leave.
+    /// Whether `child` is shed (told to find another parent), and gets only the bandwidth that the other children leave.
     #[must_use]
     pub fn is_deferred(&self, child: &PeerId) -> bool {
         self.children.is_deferred(child)

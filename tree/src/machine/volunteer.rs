@@ -2,8 +2,8 @@
 //!
 //! The node that looks for a parent: when all subscribers' slots are taken, it recruits one peer with
 //! spare slots, and after a while another. It draws two random peers and asks the one with more slots (the power of two choices).
-//! Each joining node first waits for a random time, and a volunteer's row soon shows its free slots. So even many joining nodes recruit only
-//! a few volunteers.
+//! Each joining node first waits for a random time, and a volunteer's row (gossiped peer-table entry) soon shows its free slots.
+//! So even many joining nodes recruit only a few volunteers.
 //!
 //! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
 //! unused for [`VOLUNTEER_IDLE_TIMEOUT`], and sooner once the publication has ended.
@@ -133,7 +133,8 @@ impl Tree {
 
     // --- The volunteer -----------------------------------------------------------------------
 
-    /// Responds to a `RelayRequest` when this node is in the track already. The sender sees in this node's row whether it has room.
+    /// Responds to a `RelayRequest` when this node is in the track already. The sender sees in this node's row whether it has
+    /// room.
     pub(super) fn on_relay_request(&mut self, from: PeerId) {
         let coming = self.volunteer && self.leaving.is_none();
         let refused = if coming { None } else { Some(RelayRefusal::Inside) };

@@ -137,7 +137,7 @@ impl Mesh {
             Control::LinkProbe(message) => self.on_probe_message(now, from, message),
             Control::AskNames { watch, prefix, known } => self.on_ask_names(from, watch, &prefix, known),
             Control::Names { watch, names, covers } => self.on_names(now, from, watch, &names, covers),
-            // The driver handles these, because they need the wall clock, the disk or the rings.
+            // The driver handles these, because they need the wall clock, the disk or the ring buffers.
             Control::Probe(_)
             | Control::Probed(_)
             | Control::History(_)

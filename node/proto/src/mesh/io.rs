@@ -24,7 +24,7 @@ pub struct Config {
     pub mesh: MeshName,
     /// The node's human-readable name.
     pub label: Option<Label>,
-    /// The version of the node's program, for its row.
+    /// The version of the node's program, for its row (gossiped peer-table entry).
     pub program_version: Option<&'static str>,
     /// The tags in the node's row.
     pub tags: BTreeMap<String, String>,
@@ -178,7 +178,7 @@ pub enum Output {
         /// The peer.
         peer: PeerId,
     },
-    /// Store this incarnation durably before going on.
+    /// Store this incarnation (restart counter, as in SWIM) durably before going on.
     PersistIncarnation(u64),
     /// Open the data stream from a parent.
     Open {
@@ -188,7 +188,7 @@ pub enum Output {
         parent: PeerId,
         /// The ticket to present to the parent.
         ticket: u64,
-        /// The epoch that the parent follows.
+        /// The epoch (publication number) that the parent follows.
         epoch: u64,
         /// The publisher.
         origin: PeerId,

@@ -41,9 +41,9 @@ pub enum Control {
         #[serde(rename = "m")]
         report: Report,
     },
-    /// Subscribes to the receiver's entries for tracks that its row does not list. The receiver responds with
-    /// [`Control::Entries`] at once and after each change, until the link ends. Sent only to peers whose rows omit tracks (the row
-    /// has a digest, or is sparse).
+    /// Subscribes to the receiver's entries for tracks that its row (gossiped peer-table entry) does not list. The receiver
+    /// responds with [`Control::Entries`] at once and after each change, until the link ends. Sent only to peers whose rows omit
+    /// tracks (the row has a digest, or is sparse).
     #[serde(rename = "a")]
     Ask {
         /// Tracks to add to the query.

@@ -84,7 +84,7 @@ pub struct Mesh {
     keys: Arc<dyn Keys>,
     gossip: Gossip,
     trees: Trees,
-    /// Decides which followed tracks the row lists in a large mesh.
+    /// Decides which followed tracks the row (gossiped peer-table entry) lists in a large mesh.
     budget: Budget,
     listing: Listing,
     entry_queries: EntryQueries,
@@ -97,13 +97,13 @@ pub struct Mesh {
     announcements: BTreeMap<TrackName, Announcements>,
     /// The relays' forwarding totals, for each track that has a tree.
     offload: BTreeMap<TrackName, Offload>,
-    /// The incarnation that this node started with.
+    /// The incarnation (restart counter, as in SWIM) that this node started with.
     life: u64,
     /// When this node started.
     started: Instant,
     /// How far the wall clock was ahead of `life` plus the time since `started`, when the driver last read it.
     clock_lead: Duration,
-    /// The epoch of this node's last publication.
+    /// The epoch (publication number) of this node's last publication.
     last_epoch: u64,
     slots: SlotPool,
     sites: Sites,

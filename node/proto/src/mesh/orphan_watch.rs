@@ -2,8 +2,8 @@
 //! for.
 //!
 //! A parent keeps a lost child's *claim* (its unacknowledged objects) for a fixed time, since it cannot tell whether the child
-//! is still alive. But the row of a live child shows whether that child has a parent. If the child has no parent, the origin
-//! waits for it. If the child has found a new parent, its claim ends early.
+//! is still alive. But the row (gossiped peer-table entry) of a live child shows whether that child has a parent. If the child
+//! has no parent, the origin waits for it. If the child has found a new parent, its claim ends early.
 //!
 //! Claims end so that other readers can go on. While no reader of the origin answers, ending a claim helps nobody, so the origin
 //! waits too.
@@ -32,9 +32,9 @@ const FORMING_MAX: Duration = Duration::from_secs(2);
 /// Which subscribers of one track have lost their parent, and how long the origin waits for them.
 #[derive(Debug, Default)]
 pub struct OrphanWatch {
-    /// The epoch and the table's revision when the table was last read.
+    /// The epoch (publication number) and the table's revision when the table was last read.
     last_read: (u64, u64),
-    /// Followers that have had a parent. The value is the time at which the parent was lost; `None` while attached.
+    /// Subscribers that have had a parent. The value is the time at which the parent was lost; `None` while attached.
     placed: BTreeMap<PeerId, Option<Instant>>,
     /// End of the last wait for an orphan.
     wait_until: Option<Instant>,
@@ -84,14 +84,14 @@ impl OrphanWatch {
         news
     }
 
-    /// Notes whether the origin is *deserted*: it has objects that are not stable, and none of its readers answers. That state
-    /// lasts until every reader is back or gone, because TCP connections resume one by one after an outage.
+    /// Notes whether the origin is *deserted*: it has objects that not every subscriber has consumed, and none of its readers
+    /// answers. That state lasts until every reader is back or gone, because TCP connections resume one by one after an outage.
     fn note_desertion(&mut self, now: Instant, mesh: &Mesh, track: &Track) {
         let (absent, all) = track.count_absent(|peer| is_silent(now, mesh, peer));
         self.is_deserted = track.stable() < track.newest() && absent > 0 && (absent == all || self.is_deserted);
     }
 
-    /// Whether the origin freezes the stable mark: for an orphan, or because none of its readers answers.
+    /// Whether the origin drops no more objects, and waits: for an orphan, or because none of its readers answers.
     fn should_wait(&mut self, now: Instant) -> bool {
         if let Some((at, waited)) = self.last_decision {
             let passed = now.saturating_duration_since(at);

@@ -1,8 +1,8 @@
 //! Prefix watches: discovery of the tracks that are published below a name prefix.
 //!
-//! The peer table shows the tracks that rows list. A row that omits some has the number of its node's publications instead.
-//! When that number has grown, the watching node asks the peer for the names that are new. So a quiet mesh costs nothing, and
-//! a publisher keeps no state for its watchers.
+//! The peer table shows the tracks that rows (one per peer) list. A row that omits some has the number of its node's publications
+//! instead. When that number has grown, the watching node asks the peer for the names that are new. So a quiet mesh costs
+//! nothing, and a publisher keeps no state for its watchers.
 //!
 //! While such a peer is out of reach, a periodic [census](super::census) finds its tracks.
 

@@ -15,7 +15,8 @@ use banyan_tree::{REPAIR_SLOTS, Right, Rules, Tree};
 use super::{CAPACITY_CEILING, Control, Mesh, RequestError, TRACKS_MAX};
 use crate::relay::{Mode, Terms};
 
-/// Maximum random step from the greatest known epoch to a new one. It is short, so that epochs do not run ahead of the clock.
+/// Maximum random step from the greatest known epoch (publication number) to a new one. It is short, so that epochs do not run
+/// ahead of the clock.
 const EPOCH_STEP_MAX: u64 = 16_000;
 /// Maximum random step from the clock to a new epoch: a millisecond, so that the later of two publishers wins.
 const CLOCK_STEP_MAX: u64 = 1_000;
@@ -49,8 +50,8 @@ impl Mesh {
         self.clock_lead = unix_time.saturating_sub(self.clock_since_start(now));
     }
 
-    /// The Unix time as it follows from the first incarnation, which is the time of the node's start in milliseconds. It lags
-    /// by as long as the start has taken and the machine has slept, but it never runs backwards.
+    /// The Unix time as it follows from the first incarnation (restart counter, as in SWIM), which is the time of the node's
+    /// start in milliseconds. It lags by as long as the start has taken and the machine has slept, but it never runs backwards.
     fn clock_since_start(&self, now: Instant) -> Duration {
         Duration::from_millis(self.life) + now.saturating_duration_since(self.started)
     }
@@ -63,8 +64,8 @@ impl Mesh {
         let seen = self.table().iter_live().filter_map(|row| row.tracks.get(track)).map(|entry| entry.epoch);
         let seen = seen.filter(|epoch| *epoch > self.last_epoch);
         let seen = seen.filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
-        // The random step keeps two nodes that publish at once from choosing the same epoch: rings and resumed streams identify
-        // a publication by its epoch alone. After this node's own epoch, only the clock's small step is taken.
+        // The random step keeps two nodes that publish at once from choosing the same epoch: ring buffers and resumed streams
+        // identify a publication by its epoch alone. After this node's own epoch, only the clock's small step is taken.
         let step = self.rng.u64(1..=EPOCH_STEP_MAX);
         let by_clock = if clock < EPOCH_SEEN_MAX { clock + step % CLOCK_STEP_MAX } else { 0 };
         by_clock.max(seen + step).max(self.incarnation()).max(self.last_epoch + 1)
@@ -188,7 +189,8 @@ impl Mesh {
             })
     }
 
-    /// Whether a new publication should expect a child. Sparse rows do not show the subscribers that wait.
+    /// Whether a new publication should expect a child. Sparse rows (gossiped peer-table entries) do not show the subscribers
+    /// that wait.
     #[must_use]
     pub fn may_be_awaited(&self, track: &TrackName, epoch: u64) -> bool {
         self.table().sparse_len() > 0 || self.is_awaited(track, epoch)

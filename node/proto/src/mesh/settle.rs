@@ -1,4 +1,5 @@
-//! After each input: runs gossip and the trees until neither has more output, and updates the own row.
+//! After each input: runs gossip and the trees until neither has more output, and updates the own row (gossiped peer-table
+//! entry).
 
 use std::{
     collections::BTreeSet,

@@ -30,7 +30,7 @@ enum Admission {
 enum Extra {
     /// This peer, the newcomer or a child, becomes an extra leaf beside a chain.
     Leaf(PeerId),
-    /// The peer is an orphan that would otherwise lose objects.
+    /// The peer is an orphan (a node that has lost its parent) that would otherwise lose objects.
     Rescue,
 }
 
@@ -109,15 +109,16 @@ impl Tree {
         Ok(())
     }
 
-    /// Whether the ring holds the first object that the asker needs, or will get it.
+    /// Whether the ring buffer holds the first object that the asker needs, or will get it.
     fn can_serve_need(&self, join: &Join) -> bool {
         let Some(need) = join.need else { return true };
-        // Object ids of another publication cannot be compared with those in this ring.
+        // Object ids of another publication cannot be compared with those in this ring buffer.
         if join.source != self.source {
             return true;
         }
         match self.ring {
-            // An empty ring cannot serve a repair. The exception is a chain that is still being built: it has no other place.
+            // An empty ring buffer cannot serve a repair. The exception is a chain that is still being built: it has no other
+            // place.
             Some((oldest, next)) if next > 0 || self.shape.is_unpaced() => need >= oldest,
             // A relay that has received nothing cannot promise any object: its own parent decides where it begins.
             _ => self.role != LocalRole::Member,

@@ -1,8 +1,8 @@
 //! Heartbeats from a parent to its children. They say whether the origin is alive, and carry the track's load.
 //!
 //! A heartbeat is a *lease*: it is valid until the next heartbeat, or until the root path breaks. Each link detects failures by
-//! itself. So a light (low-rate) track needs a heartbeat only when the heartbeat's content changes, and an idle track costs nothing.
-//! Children on a heavy track get a heartbeat at every heartbeat interval.
+//! itself. So a light (low-rate) track needs a heartbeat only when the heartbeat's content changes, and an idle track costs
+//! nothing. Children on a heavy track get a heartbeat at every heartbeat interval.
 
 use std::time::Instant;
 

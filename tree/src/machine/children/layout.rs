@@ -1,6 +1,6 @@
-//! Plans new places for the children that no longer fit. All are shed at once, and each is told whom to ask: first the
-//! staying children, then the children that were shed before it. So a star becomes a tree in one step, and no single peer
-//! gets all the requests.
+//! Plans new places for the children that no longer fit. All are shed (told to find another parent) at once, and each is told
+//! whom to ask: first the staying children, then the children that were shed before it. So a star becomes a tree in one step, and
+//! no single peer gets all the requests.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -62,7 +62,8 @@ struct Places {
 }
 
 impl Places {
-    /// Adds the free places of `child` at `level`. Also adds the places at its children, to which `child` redirects joining nodes.
+    /// Adds the free places of `child` at `level`. Also adds the places at its children, to which `child` redirects joining
+    /// nodes.
     fn add(&mut self, level: usize, child: &Ranked) {
         let below = child.fed.min(child.fits).saturating_mul(child.fits);
         for (level, room) in [(level, child.fits.saturating_sub(child.fed)), (level + 1, below)] {

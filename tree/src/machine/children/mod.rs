@@ -65,7 +65,7 @@ struct Child {
     shed: Option<Shed>,
     /// Whether the child has a lower priority, as last sent in [`Output::Defer`](crate::Output::Defer).
     deferred: bool,
-    /// The child that this child replaces, and that is shed once this child is fed.
+    /// The child that this child replaces, and that is shed (told to find another parent) once this child is fed.
     instead_of: Option<PeerId>,
     /// Whether the child was rescued beyond the limit. If so, some child is shed once this one is fed.
     is_surplus: bool,

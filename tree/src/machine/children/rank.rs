@@ -9,7 +9,8 @@ use banyan_gossip::{PeerId, Row, sort};
 use super::{Child, Join};
 use crate::{ChildLimit, Context, machine::Tree};
 
-/// How long an orphan's lost parent must have been silent towards this node before the orphan may take that parent's slot.
+/// How long an orphan's lost parent must have been silent towards this node before the orphan (a node that has lost its parent)
+/// may take that parent's slot.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 
 /// The reason why a newcomer outranks a child. The child with the smallest value is replaced first.
@@ -139,7 +140,7 @@ impl Tree {
         }
     }
 
-    /// The number of children that a child with this row is expected to carry.
+    /// The number of children that a child with this row (gossiped peer-table entry) is expected to carry.
     fn expected_children_max(&self, row: Option<&Row>) -> u16 {
         let mut most = match (self.shape.load.child_limit, self.shape.best_uplink()) {
             (Some(ChildLimit::Everywhere(most)), _) => most,

@@ -87,7 +87,7 @@ impl Tree {
         }
     }
 
-    /// Drops unused reservations, and shed children that have not left in time.
+    /// Drops unused reservations, and shed (told to find another parent) children that have not left in time.
     pub(crate) fn expire_children(&mut self, now: Instant, cx: &mut Context<'_>) {
         for peer in self.children.select(|child| child.deadline().is_some_and(|at| at <= now)) {
             let is_last = self.children.len() == 1;

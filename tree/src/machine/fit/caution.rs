@@ -9,7 +9,8 @@
 //! - none of its children is a good relay, so that a refused peer would find no better place below.
 //!
 //! Until the track's rate is known, nobody can tell whether a link carries it. A node whose link is much slower than the
-//! others is a leaf until then. Only such a node sheds children, or is shed, for the sake of this limit.
+//! others is a leaf until then. Only such a node sheds children, or is shed (told to find another parent), for the sake of this
+//! limit.
 
 use std::time::Instant;
 

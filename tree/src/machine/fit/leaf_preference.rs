@@ -22,7 +22,7 @@ use crate::{
 impl Tree {
     // --- The node that prefers to be a leaf --------------------------------------------------
 
-    /// Sends this node's only child to the parent, if the rows show that the parent will take it.
+    /// Sends this node's only child to the parent, if the rows (gossiped peer-table entries) show that the parent will take it.
     pub(crate) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(parent) = self.parent() else { return };
         let Some(child) = self.child_to_pass_up(cx, &parent) else { return };
@@ -47,8 +47,8 @@ impl Tree {
         None
     }
 
-    /// Whether `parent`, which has `children` children, can feed one more if `extra_leaf` is among them. The extra leaf's link limits the
-    /// rate of the track, so the parent's uplink must carry that rate for each child.
+    /// Whether `parent`, which has `children` children, can feed one more if `extra_leaf` is among them. The extra leaf's link
+    /// limits the rate of the track, so the parent's uplink must carry that rate for each child.
     fn may_be_extra_leaf(&self, cx: &Context<'_>, extra_leaf: &PeerId, parent: &PeerId, children: u16) -> bool {
         let Some(each) = cx.peers.live(extra_leaf).and_then(|row| row.uplink) else { return false };
         let Some(all) = cx.peers.live(parent).and_then(|row| row.uplink) else { return false };

@@ -38,7 +38,7 @@ impl Tree {
         self.fit_children(now, cx);
     }
 
-    /// Sheds the children beyond the limit, or lets shed children stay if there is room again.
+    /// Sheds the children beyond the limit, or lets shed (told to find another parent) children stay if there is room again.
     pub(crate) fn fit_children(&mut self, now: Instant, cx: &mut Context<'_>) {
         let staying = self.children.staying();
         let most = self.children_max();

@@ -24,8 +24,8 @@ impl Tree {
             self.postpone_moves(now);
         }
         if before != load {
-            // Send a heartbeat now: the children must know a new limit before they get join requests, and periodic heartbeats would
-            // spread it by only one level per interval.
+            // Send a heartbeat now: the children must know a new limit before they get join requests, and periodic heartbeats
+            // would spread it by only one level per interval.
             self.send_heartbeat_round(now);
         }
         if self.children_max() != limit_before {

@@ -35,7 +35,8 @@ pub(crate) struct Fit {
     banned: Option<(PeerId, Instant)>,
     /// The children that are extra leaves beside a chain.
     extra_leaves: BTreeSet<PeerId>,
-    /// The orphans that this node has refused for lack of room, each with the time of its first refusal.
+    /// The orphans (nodes that have lost their parent) that this node has refused for lack of room, each with the time of its
+    /// first refusal.
     refused_orphans: BTreeMap<PeerId, Instant>,
 }
 

@@ -1,10 +1,11 @@
-//! Accepts an orphan beyond the child limit (a *rescue*) if a [tight](crate::machine::shape::Shape::is_tight) tree has no usable
-//! place for it.
+//! Accepts an orphan (a node that has lost its parent) beyond the child limit (a *rescue*) if a
+//! [tight](crate::machine::shape::Shape::is_tight) tree has no usable place for it.
 //!
 //! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
 //! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
 //! node takes a surplus child if that child is an orphan and asks a second time. The surplus is then shed as usual; a
-//! shed child is still fed while it searches, for up to [`SHED_TIMEOUT`](crate::config::SHED_TIMEOUT).
+//! shed (told to find another parent) child is still fed while it searches, for up to
+//! [`SHED_TIMEOUT`](crate::config::SHED_TIMEOUT).
 
 use std::time::{Duration, Instant};
 
@@ -50,8 +51,8 @@ impl Tree {
         self.shape.is_tight_and_reliable() && is_orphan && join.need.is_some()
     }
 
-    /// Whether a search on a tight, reliable track must not accept a gap yet. A shed node is still fed by its parent. An
-    /// orphan can expect its rescue if a full peer holds the needed object.
+    /// Whether a search on a tight (bandwidth-limited), reliable track must not accept a gap yet. A shed node is still fed by its
+    /// parent. An orphan can expect its rescue if a full peer holds the needed object.
     pub(crate) fn can_avoid_gap(&self, now: Instant, search: &Search) -> bool {
         let awaits_rescue = self.upstream.is_orphan() && search.has_met_holder && now < search.started + RESCUE_WITHIN;
         self.shape.is_tight_and_reliable() && (search.goal.is_sent_away() || awaits_rescue)

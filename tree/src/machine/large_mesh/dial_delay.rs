@@ -21,7 +21,8 @@ const DIALS_DOUBLING: Duration = Duration::from_millis(750);
 /// slow where many handshakes share a link or a processor, and more of them only delay the tree's growth.
 const SLOW_DIAL: Duration = Duration::from_millis(30);
 const DIAL_PAUSE: Duration = Duration::from_millis(750);
-/// How long an orphan on a low-rate track waits for offers from linked peers before it dials another peer.
+/// How long an orphan (a node that has lost its parent) on a low-rate track waits for offers from linked peers before it dials
+/// another peer.
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
 
 impl Tree {

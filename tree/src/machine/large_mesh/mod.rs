@@ -3,10 +3,10 @@
 //!
 //! A joining node also knows the tree positions of its linked peers, which report them on request
 //! ([`Offers`]). Asking a linked peer costs nothing, so a publication spreads over the existing links. The peers in the table are
-//! the same for all joining nodes, and each dial costs such a peer a handshake. So joining nodes wait for a random delay, as receivers do in
-//! multicast feedback suppression (RFC 5401, 3.2.2). At first, about as many joining nodes dial as there are free slots. That number
-//! doubles after each [`DOUBLING`]. Most joining nodes have a parent before their delay ends. In a mesh of any size, a newcomer whose
-//! slow dial was refused waits again.
+//! the same for all joining nodes, and each dial costs such a peer a handshake. So joining nodes wait for a random delay, as
+//! receivers do in multicast feedback suppression (RFC 5401, 3.2.2). At first, about as many joining nodes dial as there are free
+//! slots. That number doubles after each [`DOUBLING`]. Most joining nodes have a parent before their delay ends. In a mesh of any
+//! size, a newcomer whose slow dial was refused waits again.
 //!
 //! Two rules keep the tree flat and the connections few. First, a waiting joining node accepts a deep offer only after a while,
 //! so the tree grows level by level. Second, a node dials for one track at a time if its neighbours want the same tracks.
@@ -22,7 +22,8 @@ mod offers;
 
 use std::time::{Duration, Instant};
 
-/// The number of joining nodes that may dial doubles at this interval. It is long enough for a full peer's row to spread.
+/// The number of joining nodes that may dial doubles at this interval. It is long enough for a full peer's row (gossiped
+/// peer-table entry) to spread.
 pub const DOUBLING: Duration = Duration::from_millis(250);
 /// A track counts as *fast* after this many consecutive objects at most [`FAST_GAP`] apart. It stays fast for [`FAST_FOR`].
 const FAST_STREAK: u8 = 4;

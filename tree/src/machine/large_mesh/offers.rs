@@ -38,7 +38,7 @@ impl Tree {
         self.large_mesh.fast_until.is_some() || !self.shape.is_light()
     }
 
-    /// Whether this node's row is sparse. If so, the rows of the other members usually are too.
+    /// Whether this node's row (gossiped peer-table entry) is sparse. If so, the rows of the other members usually are too.
     pub(crate) fn is_in_large_mesh(&self, cx: &Context<'_>) -> bool {
         cx.peers.is_sparse(&self.me)
     }

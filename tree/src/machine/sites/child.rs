@@ -14,7 +14,8 @@ use crate::{
     },
 };
 
-/// How long an orphan searches only in its own site. Its claim (unacknowledged objects) is kept for only 1.5 s.
+/// How long an orphan (a node that has lost its parent) searches only in its own site. Its claim (unacknowledged objects) is kept
+/// for only 1.5 s.
 const IN_SITE_REPAIR_TIMEOUT: Duration = Duration::from_millis(600);
 
 impl Tree {

@@ -40,7 +40,8 @@ impl Tree {
         entries.filter(|(row, entry)| entry.depth.is_some() && Source::of(row.peer, entry) == self.source)
     }
 
-    /// Whether a row shows that its owner can relay: it has a free slot or a child, and enough bandwidth.
+    /// Whether a row (gossiped peer-table entry) shows that its owner can relay: it has a free slot or a child, and enough
+    /// bandwidth.
     pub(super) fn can_feed(&self, row: &Row, entry: &TrackEntry) -> bool {
         let carries = entry.role != Role::Member || !self.shape.load.exceeds(row.uplink);
         carries && entry.free.saturating_add(entry.children) > 0
@@ -113,7 +114,7 @@ impl Tree {
     }
 
     /// Whether this node, after `tries` tries to relieve a link by moving, accepts a gap. Only on a live track: behind a
-    /// saturated link the node may lag by more than any ring holds, and its own copy keeps that link saturated.
+    /// saturated link the node may lag by more than any ring buffer holds, and its own copy keeps that link saturated.
     pub(super) fn gives_up_backlog(&self, tries: u32) -> bool {
         !self.shape.is_lossless() && tries > GAPLESS_TRIES
     }

@@ -3,8 +3,8 @@
 //!
 //! - A joining node asks the members of its own site while any of them can feed it. After a timeout it also asks other sites, so
 //!   it is still fed if its site is full or wrongly named.
-//! - A parent that already has a child in the joining node's site refers the joining node to that child. So simultaneous joining nodes share
-//!   one entry.
+//! - A parent that already has a child in the joining node's site refers the joining node to that child. So simultaneous joining
+//!   nodes share one entry.
 //! - If a site has several entries, the shallowest stays, and the others move below it.
 //! - A full parent without a child in its own site replaces a far child with a near joining node. Otherwise far children could
 //!   take every slot.
@@ -33,7 +33,7 @@ use std::{
 
 use banyan_gossip::{PeerId, table::PeerTable};
 
-/// How long a joining node that is not an orphan searches only in its own site.
+/// How long a joining node that is not an orphan (a node that has lost its parent) searches only in its own site.
 const IN_SITE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Interval between requests to a near peer that is not attached yet.
 pub(crate) const RETRY: Duration = Duration::from_millis(25);

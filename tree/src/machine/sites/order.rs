@@ -14,7 +14,7 @@ const fn is_narrower(rate: u64, other: u64) -> bool {
 pub(super) struct Rank {
     /// Whether a member has no slots. Such a node can only be the last of a chain.
     has_leaf: bool,
-    /// The number of tracks that the members publish, which already load the site's link.
+    /// The rate to which the site's outgoing link has limited a track. Faster sites come first.
     egress: Reverse<u64>,
     /// The number of tracks that the members publish. Publications already load the link.
     publications: usize,

@@ -1,7 +1,7 @@
 //! A *redirect* asks a child to move to a parent in another site, and lets it stay if that site has no place for it.
 //!
-//! Shedding would not work here, because a shed child must leave. Without a place in the named site it would move to a neighbour
-//! of its parent, behind the same narrow link, and be shed again.
+//! Shedding would not work here, because a shed (told to find another parent) child must leave. Without a place in the named site
+//! it would move to a neighbour of its parent, behind the same narrow link, and be shed again.
 
 use std::time::{Duration, Instant};
 
@@ -97,9 +97,9 @@ impl Tree {
         if is_well_before { Some(*feeder) } else { None }
     }
 
-    /// In the chain of an unpaced track: sends a far child whose site belongs before this one to the node that feeds this site.
-    /// That node then sends this site to the end. No child of such a track counts as lagging, so nothing else would start the
-    /// move.
+    /// In the chain of an unpaced (full-speed) track: sends a far child whose site belongs before this one to the node that feeds
+    /// this site. That node then sends this site to the end. No child of such a track counts as lagging, so nothing else would
+    /// start the move.
     pub(crate) fn let_earlier_site_pass(&mut self, now: Instant, cx: &Context<'_>) {
         if !self.shape.load.is_unpaced_chain() || !self.is_attached() {
             return;

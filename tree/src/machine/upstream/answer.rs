@@ -89,7 +89,7 @@ impl Tree {
         self.resume_search(now, cx);
     }
 
-    /// How long `peer` is not asked again after a refusal, unless its row changes.
+    /// How long `peer` is not asked again after a refusal, unless its row (gossiped peer-table entry) changes.
     fn exclusion_after(&self, peer: &PeerId, reason: RefuseReason, is_referral: bool) -> Duration {
         let is_origin = self.source.is_some_and(|source| source.origin == *peer);
         match reason {

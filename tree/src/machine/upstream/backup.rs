@@ -180,7 +180,7 @@ impl Tree {
         }
     }
 
-    /// Whether `peer` may be in the track although its row does not list the track.
+    /// Whether `peer` may be in the track although its row (gossiped peer-table entry) does not list the track.
     /// Once linked, the peer reports its position.
     fn is_unlisted(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
         let Some(row) = cx.peers.live(peer) else { return false };

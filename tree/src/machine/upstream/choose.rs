@@ -31,7 +31,7 @@ enum Next {
 
 /// Number of candidates drawn from the table at a time.
 const DRAW_SIZE: usize = 8;
-/// Number of suggested peers that a shed node asks before it draws candidates from the table.
+/// Number of suggested peers that a shed (told to find another parent) node asks before it draws candidates from the table.
 const NAMED_TRIES: u32 = 3;
 /// Maximum number of candidates asked for an optional move.
 const MOVE_TRIES: u32 = 3;
@@ -197,7 +197,7 @@ impl Tree {
     }
 
     /// The former parent, if it was dropped as silent and now responds again.
-    /// It may look full, because its row still counts this node's slot.
+    /// It may look full, because its row (gossiped peer-table entry) still counts this node's slot.
     fn recovered_parent(&self, now: Instant, cx: &Context<'_>, draw: &Draw) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
         if draw.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open { Some(peer) } else { None }

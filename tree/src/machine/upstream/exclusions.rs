@@ -55,7 +55,7 @@ impl fmt::Display for ExclusionReason {
 struct Exclusion {
     why: ExclusionReason,
     until: Instant,
-    /// The (incarnation, version) of the peer's row when it refused. A newer row ends the exclusion.
+    /// The (incarnation, version) of the peer's row (gossiped peer-table entry) when it refused. A newer row ends the exclusion.
     row: Option<(u64, u64)>,
 }
 

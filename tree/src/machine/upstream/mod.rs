@@ -137,7 +137,7 @@ impl Upstream {
         self.is_orphan() || matches!(goal.reason, MoveReason::ParentSilent | MoveReason::ParentGone | MoveReason::Shed)
     }
 
-    /// Whether the node seeks a parent because it has none, or is shed.
+    /// Whether the node seeks a parent because it has none, or is shed (told to find another parent).
     pub(crate) fn needs_new_parent(&self) -> bool {
         let seeks = self.goal().is_some_and(|goal| !goal.is_improvement());
         seeks && self.parent.as_ref().is_none_or(|parent| parent.shed.is_some())

@@ -31,7 +31,8 @@ pub(crate) struct Moves {
     stalled: Option<Instant>,
 }
 
-/// How long the table must show the parent as gone before this node reacts. The parent's row may lag behind its `Accept`.
+/// How long the table must show the parent as gone before this node reacts. The parent's row (gossiped peer-table entry) may lag
+/// behind its `Accept`.
 const PARENT_GONE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Optional moves pause this long while nodes shed children to fit their uplinks.

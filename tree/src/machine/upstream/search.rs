@@ -176,7 +176,7 @@ pub(crate) enum Phase {
     Connecting { peer: PeerId, until: Instant },
     /// The join request is sent, and its response is pending.
     Asked { peer: PeerId, request: u64, until: Instant },
-    /// The candidate has reserved a slot. Its data stream is being opened, or is on trial.
+    /// The candidate has reserved a slot. Its data stream is being opened, or is on trial (compared with the present parent).
     Opening(Box<Opening>),
 }
 

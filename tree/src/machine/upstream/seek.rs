@@ -19,8 +19,8 @@ use crate::{
 
 /// Timeout for a link during a repair, or while many nodes may be dialling the same peer.
 const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Join timeout of a shed node on a heavy track. It is longer than in a repair: a node that times out asks another peer, and
-/// takes the place that was planned for a different node.
+/// Join timeout of a shed (told to find another parent) node on a heavy (high-rate) track. It is longer than in a repair: a node
+/// that times out asks another peer, and takes the place that was planned for a different node.
 const SHED_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Longest wait of an urgent search; see [`Tree::cap_if_urgent`].
 const URGENT_WAIT: Duration = Duration::from_millis(500);

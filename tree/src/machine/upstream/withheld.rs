@@ -1,13 +1,13 @@
 //! Detects a parent that answers but withholds objects.
 //!
 //! Such a parent looks like the parent of an idle track. So after an unusually long pause the node opens a stream from a
-//! second parent, on trial. Suppose the second parent delivers a new object, and the first does not within
+//! second parent, in parallel (a *trial*). Suppose the second parent delivers a new object, and the first does not within
 //! [`PARENT_GRACE`]. Then the first parent is dropped, reported and excluded. If no new object comes, the track was idle,
 //! and the next trial waits twice as long.
 //!
 //! Deeper nodes wait longer, so the faulty node's own children notice first, and no relay below them is accused. A trial
-//! takes a slot, which changes a row for the whole mesh. So trials become rare after [`FREQUENT_TRIALS_MAX`] in a row have found
-//! nothing. The larger the mesh, the rarer they are.
+//! takes a slot, which changes a row (gossiped peer-table entry) for the whole mesh. So trials become rare after
+//! [`FREQUENT_TRIALS_MAX`] in a row have found nothing. The larger the mesh, the rarer they are.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ const FREQUENT_TRIALS_MAX: u32 = 4;
 const RARE_INTERVAL_PER_PEER: Duration = Duration::from_secs(4);
 /// Minimum interval between rare trials.
 const RARE_INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// The pause that a redirect to a lagging site may cause: about the time that a live ring holds.
+/// The pause that a redirect to a lagging site may cause: about the time that a live ring buffer holds.
 const EXPECTED_PAUSE: Duration = Duration::from_secs(5);
 /// Time for which a parent that has withheld objects is excluded.
 const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
@@ -93,7 +93,7 @@ impl Pauses {
 }
 
 impl Tree {
-    /// Records the ring's new range of objects.
+    /// Records the ring buffer's new range of objects.
     pub(crate) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);

@@ -1,4 +1,5 @@
-//! The census: a mesh-wide query by flooding and convergecast, started by a user, for the data that rows leave out.
+//! The census: a mesh-wide query by flooding and convergecast, started by a user, for the data that rows (gossiped peer-table
+//! entries) leave out.
 //!
 //! It uses the echo algorithm (Chang, 1982). The query floods over existing links, and each node remembers the link that
 //! delivered it first. Responses flow back along those links and are merged on the way. A link carries at most one

@@ -214,8 +214,8 @@ impl Tally {
     }
 
     /// Whether a subscriber ended with the publication of another origin instead of this one, while both were running. `begun`
-    /// is the start of this publication. The epochs do not matter: a short publication with a smaller epoch can end a
-    /// subscription before the subscriber's node hears of the greater epoch.
+    /// is the start of this publication. The epochs (publication numbers) do not matter: a short publication with a smaller epoch
+    /// can end a subscription before the subscriber's node hears of the greater epoch.
     #[must_use]
     pub fn has_lost_to_rival(&self, begun: Instant) -> bool {
         self.diverted_at >= Some(begun) && (self.overtaken || self.rival_ended_at >= Some(begun))

@@ -130,7 +130,7 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
 /// This node's view of `peer`. The driver fills in the events.
 ///
 /// # Errors
-/// [`NoUniqueMatch::Unknown`] if its row is not known.
+/// [`NoUniqueMatch::Unknown`] if its row (gossiped peer-table entry) is not known.
 pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, NoUniqueMatch> {
     let query = Query::Peer(*peer);
     let table = mesh.table_with_census(&query);

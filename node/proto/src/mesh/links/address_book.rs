@@ -9,8 +9,8 @@ use banyan_gossip::{MeshName, PeerId, row::ADDRESSES_MAX, table::PeerTable};
 
 /// Maximum number of peers in an address book.
 pub const CONTACTS_MAX: usize = 32;
-/// Number of addresses kept for a peer in addition to those in its row. There is room for the address at which this node
-/// reached the peer (a forwarded port, for example), and for a former address.
+/// Number of addresses kept for a peer in addition to those in its row (gossiped peer-table entry). There is room for the address
+/// at which this node reached the peer (a forwarded port, for example), and for a former address.
 const EXTRA_ADDRESSES_MAX: usize = 2;
 /// Longest address that is kept, in bytes.
 const ADDRESS_BYTES_MAX: usize = 128;

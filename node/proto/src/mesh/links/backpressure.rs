@@ -1,4 +1,4 @@
-//! Backpressure for gossip: rows are not sent on a congested link.
+//! Backpressure for gossip: rows (gossiped peer-table entries) are not sent on a congested link.
 //!
 //! Each row reaches a node over several links. While a tree is rebuilt, those copies can exceed a narrow link, and queue for
 //! many seconds. The messages that would complete the tree wait behind them. So after every few rows a node sends a ping as a
@@ -14,7 +14,7 @@ use banyan_gossip::{Message, PeerId, op::SignedOp};
 
 use crate::mesh::{Control, Mesh};
 
-/// Number of gossip ops sent between two marker pings: about 2 KB.
+/// Number of gossip ops (signed gossip updates) sent between two marker pings: about 2 KB.
 const OPS_PER_MARKER: usize = 4;
 /// A link counts as congested if a marker ping takes this much longer than the link's least round-trip time.
 const MARKER_LATE: Duration = Duration::from_millis(100);

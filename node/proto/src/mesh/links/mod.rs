@@ -1,9 +1,9 @@
 //! An adaptive ping-based failure detector for this node's links. It also measures round-trip times, and knows which links lead
 //! to parents.
 //!
-//! Liveness is local: both ends of a link monitor it, and rows do not report it. Any byte from a peer is a sign of life, so
-//! pings are sent only after silence. A silent parent is replaced long before its link is closed, because a stalled peer need
-//! not be dead (see `docs/decisions/0002`).
+//! Liveness is local: both ends of a link monitor it, and rows (gossiped peer-table entries) do not report it. Any byte from a
+//! peer is a sign of life, so pings are sent only after silence. A silent parent is replaced long before its link is closed,
+//! because a stalled peer need not be dead (see `docs/decisions/0002`).
 //!
 //! The silence before a ping depends on the traffic. It is 20 ms for a parent that sends an object every 5 ms, and 1.25 s for a
 //! parent whose tracks are all idle. Each answered ping doubles that interval. So a link has one heartbeat, at the pace of its
@@ -211,7 +211,7 @@ impl Link {
     }
 
     /// The time at which a silent parent is dropped. A parent that has just answered slowly is behind a full link, and gets more
-    /// time: its orphans would only add to the load.
+    /// time: its orphans (nodes that have lost their parent) would only add to the load.
     fn give_up_deadline(&self) -> Instant {
         let queueing = self
             .slow_answer

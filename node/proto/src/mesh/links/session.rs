@@ -7,7 +7,7 @@ use banyan_gossip::PeerId;
 pub struct Session {
     /// A random number that the peer picks at each start; distinguishes a second connection from a restart.
     pub instance: u64,
-    /// The incarnation in the peer's greeting.
+    /// The incarnation (restart counter, as in SWIM) in the peer's greeting.
     pub incarnation: u64,
     /// Whether this node dialled.
     pub dialer: bool,

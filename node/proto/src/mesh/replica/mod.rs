@@ -1,6 +1,6 @@
 //! One node's replica of a track's [history](crate::relay::history), repaired by fetching missing ranges from other members.
 //!
-//! The node *searches* when a durable subscriber waits for objects that the rings lack, and once when it finds a *kept*
+//! The node *searches* when a durable subscriber waits for objects that the ring buffers lack, and once when it finds a *kept*
 //! publication (one with a retention). In a search it asks members for their holdings, and fetches what it lacks, one slice at a
 //! time. When nothing is left to fetch, the search ends, and the durable subscribers report the remaining holes as gaps.
 //!
@@ -49,20 +49,20 @@ pub struct Replica {
     search: Option<Search>,
     /// The cause of the last search, and its end.
     last: Option<(Cause, Instant)>,
-    /// The current epoch at the time when this node copied the history; `Some(None)` if there was none.
+    /// The current epoch (publication number) at the time when this node copied the history; `Some(None)` if there was none.
     copied: Option<Option<u64>>,
     /// Whether a member has offered kept objects since the last copy. They are worth a copy even without an origin.
     is_offered: bool,
-    /// The greatest epoch that rows have named beside this node's own kept publication.
+    /// The greatest epoch that rows (gossiped peer-table entries) have named beside this node's own kept publication.
     rival: u64,
     /// The epoch and the retention that a member has reported. The report may arrive before the publication's first frame.
     promised: Option<(u64, Keep)>,
     /// The children that were told the retention, with their tickets.
     told: BTreeSet<(PeerId, u64)>,
     is_fetching: bool,
-    /// Whether this node's register was read.
+    /// Whether the stored list of this node's earlier publications (its register) was read.
     has_recalled: bool,
-    /// The ends of the objects for which this node stays a member without a subscriber.
+    /// The end position of each range of retained objects for which this node stays in the track without a subscriber.
     charge: Vec<Position>,
     /// The stopping peers whose heir this node is, each with the time of its last message.
     givers: BTreeMap<PeerId, Instant>,
@@ -71,7 +71,7 @@ pub struct Replica {
     reports: Reports,
 }
 
-/// The durable subscribers' waits and the current epoch, as a search found them.
+/// What a search was begun for: the positions at which durable subscribers waited, and the current epoch.
 type Cause = (Vec<(Need, Position)>, Option<u64>);
 
 /// The result of [`Replica::advance`].
@@ -303,7 +303,7 @@ impl Replica {
         ReplicaStep { has_news: true, is_busy: true, ..step }
     }
 
-    /// Applies the retention to the current ring, and tells the children. Returns whether the current publication has a
+    /// Applies the retention to the current ring buffer, and tells the children. Returns whether the current publication has a
     /// retention.
     fn spread_keep<L: Line>(&mut self, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<L>) -> bool {
         let Some(line) = epochs.line() else { return false };
@@ -326,8 +326,8 @@ impl Replica {
         true
     }
 
-    /// Stores the result of a fetch. `new_line` creates the state of a publication of which this node has no ring. Afterwards,
-    /// call `advance` and wake the readers.
+    /// Stores the result of a fetch. `new_line` creates the state of a publication of which this node has no ring buffer.
+    /// Afterwards, call `advance` and wake the readers.
     pub fn on_fetched<L: Line>(
         &mut self,
         now: Instant,

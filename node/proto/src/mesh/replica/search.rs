@@ -35,14 +35,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Search {
     pub(super) began: Instant,
-    /// The end of the current ring when the search began. The answers cover no later object.
+    /// The end of the current ring buffer when the search began. The answers cover no later object.
     pub(super) horizon: Option<Position>,
     /// For each publication in which a durable subscriber has waited: the first object that was waited for.
     pub(super) wanted: BTreeMap<u64, u64>,
     pub(super) members: BTreeMap<PeerId, Member>,
     /// No fetch begins before this time.
     pub(super) paused_until: Instant,
-    /// The objects that a publisher's store has turned out to lack: the epoch, and the half-open range.
+    /// The objects that a publisher's store has turned out to lack: the epoch (publication number), and the half-open range.
     pub(super) not_in_store: BTreeSet<(u64, (u64, u64))>,
 }
 
@@ -218,7 +218,7 @@ impl Search {
     }
 
     /// The member that has the store of the publication at `at`, and what it may have of the hole there. A store can hold
-    /// more than any ring, so nothing beyond that hole is fetched.
+    /// more than any ring buffer, so nothing beyond that hole is fetched.
     fn store_offer<L: Line>(&self, epochs: &Epochs<L>, at: Position) -> Option<(PeerId, Option<(u64, u64)>)> {
         let id = at.id()?;
         let (holder, (_, stored)) = self.members.iter().find_map(|(peer, member)| {

@@ -1,4 +1,5 @@
-//! Limits gossip traffic in a large mesh, by choosing which of this node's track memberships its row lists.
+//! Limits gossip traffic in a large mesh, by choosing which of this node's track memberships its row (gossiped peer-table entry)
+//! lists.
 //!
 //! Each change of a row reaches every node, so listing every member's tree position costs O(n²) messages per track. Above
 //! [`ENTRIES_MAX`] a row becomes *sparse*: it lists the tracks that the node publishes, but a track that it follows only if

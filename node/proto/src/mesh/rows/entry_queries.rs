@@ -1,4 +1,4 @@
-//! Standing queries (subscriptions) between linked nodes for the track entries that their rows do not list.
+//! Standing queries (subscriptions) between linked nodes for the track entries that their rows in the peer table do not list.
 //!
 //! A row omits tracks that do not fit (it then has a digest of them), and in a large mesh most followed tracks (it is then
 //! *sparse*, see [`super::budget`]). A node asks a linked peer about each local track that matches the peer's digest. If the
@@ -66,7 +66,7 @@ struct Exchange {
     /// The peer's row version, and whether the link was among the `FEW_LINKS` oldest, when all queries were last computed.
     /// While they stay the same, a query changes only with its track.
     query_inputs: Option<((u64, u64), bool)>,
-    /// The peer's incarnation when its responses were last in the table.
+    /// The peer's incarnation (restart counter, as in SWIM) when its responses were last in the table.
     incarnation: u64,
     /// Whether some queries were omitted because of the limit.
     is_full: bool,

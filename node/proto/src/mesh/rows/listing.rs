@@ -1,6 +1,7 @@
-//! Chooses the tracks that this node's row lists when not all of them fit.
+//! Chooses the tracks that this node's row (gossiped peer-table entry) lists when not all of them fit.
 //!
-//! The others are *unlisted*: the row has only a digest of their names, and peers query this node directly ([`super::entry_queries`]).
+//! The others are *unlisted*: the row has only a digest of their names, and peers query this node directly
+//! ([`super::entry_queries`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,5 @@
-//! The tracks in the gossiped rows: which of them this node's row lists, and how the node learns those that other rows omit.
+//! The tracks in the gossiped rows of the peer table: which of them this node's row lists, and how the node learns those that
+//! other rows omit.
 
 pub(super) mod budget;
 pub(super) mod entry_queries;

@@ -1,5 +1,6 @@
 //! The Bloom filter search for peers that take part in a track: first its publisher, then members of its tree. They are found by
-//! their digests (the rows' filters of unlisted tracks), and are then dialled and asked for their entries ([`super::entry_queries`]).
+//! their digests (the rows' filters of unlisted tracks), and are then dialled and asked for their entries
+//! ([`super::entry_queries`]).
 
 use std::{
     collections::BTreeMap,

@@ -40,7 +40,8 @@ impl FarPeers {
         self.0.keys()
     }
 
-    /// Adds the `findings` of a survey by `me`, and drops refuted evidence. `site` gives a live node's site by the rows.
+    /// Adds the `findings` of a survey by `me`, and drops refuted evidence. `site` gives a live node's site by the rows (gossiped
+    /// peer-table entries).
     pub(super) fn update<'a>(
         &mut self,
         now: Instant,

@@ -25,7 +25,7 @@ pub(super) const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200),
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 /// Duration of the vote, in which nodes choose their sites from the results of a survey.
 pub(super) const VOTE_DURATION: Duration = Duration::from_secs(2);
-/// Mean interval between the steps of a vote: enough time for a few changed rows to arrive.
+/// Mean interval between the steps of a vote: enough time for a few changed rows (gossiped peer-table entries) to arrive.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of peers that a node dials if a survey has found too few near ones.
 const SURVEY_DIALS: usize = 4;

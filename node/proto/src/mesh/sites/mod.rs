@@ -2,8 +2,8 @@
 //! (*narrow*) link. Those nodes are *near*, and the others are *far*.
 //!
 //! A site is declared, as a name or a subnet. While heavy traffic flows, nodes [survey] their round-trip times to detect
-//! saturated (*full*) links. They then correct their sites by a [vote], and keep them if they [help](payoff). Each row names its
-//! node's site, and trees and downloads use the sites in the rows (`docs/decisions/0018-sites.md`).
+//! saturated (*full*) links. They then correct their sites by a [vote], and keep them if they [help](payoff). Each row (gossiped
+//! peer-table entry) names its node's site, and trees and downloads use the sites in the rows (`docs/decisions/0018-sites.md`).
 
 mod far;
 mod learning;
@@ -117,7 +117,7 @@ impl Sites {
         self.used_at = Some(now);
     }
 
-    /// Records the throughput of this node's heavy tracks, by which its learned site is judged.
+    /// Records the throughput of this node's heavy (high-rate) tracks, by which its learned site is judged.
     pub(super) fn note_throughput(&mut self, now: Instant, table: &PeerTable, throughput: Throughput) {
         self.note_heavy_traffic(now);
         self.payoff.note(now, throughput, table.sites().any(|(site, _)| vote::base(site) != site));

@@ -1,4 +1,5 @@
-//! The network path to a peer: whether it leaves the site or has a queue, according to the rows and the surveys.
+//! The network path to a peer: whether it leaves the site or has a queue, according to the rows (gossiped peer-table entries) and
+//! the surveys.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A before-and-after throughput test of learned sites: a node keeps its learned site only if that helps.
 //!
-//! A node compares the throughput of its heavy tracks with that at the last moment at which the mesh had no learned site. A node
-//! that has not seen such a moment, because it came later or has no heavy track, has no evidence and keeps its site.
+//! A node compares the throughput of its heavy (high-rate) tracks with that at the last moment at which the mesh had no learned
+//! site. A node that has not seen such a moment, because it came later or has no heavy track, has no evidence and keeps its site.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ pub(in crate::mesh) struct Throughput {
     pub(in crate::mesh) rate: u64,
     /// The rate of the last second. It does not include the burst with which a reliable track fills its window.
     pub(in crate::mesh) current: u64,
-    /// The rate at which the tracks are published; `u64::MAX` if one is unpaced.
+    /// The rate at which the tracks are published; `u64::MAX` if one is unpaced (full-speed).
     pub(in crate::mesh) wanted: u64,
 }
 

@@ -2,8 +2,8 @@
 //! better.
 //!
 //! A relay in a chain sends what it receives. Its uplink fills before its downlink if it also publishes, or if its link is
-//! slower outwards. The track is then slowed for everybody. Such a node says in its row that it *prefers to be a leaf*, and stops
-//! relaying heavy tracks until no unpaced track flows.
+//! slower outwards. The track is then slowed for everybody. Such a node says in its row (gossiped peer-table entry) that it
+//! *prefers to be a leaf*, and stops relaying heavy (high-rate) tracks until no unpaced track flows.
 
 use std::time::{Duration, Instant};
 

@@ -139,7 +139,7 @@ pub(super) struct Suspect<'a> {
     pub(super) is_alone: bool,
 }
 
-/// Whether this node relays a heavy paced track in `tree`, which has other places for children that must move.
+/// Whether this node relays a heavy (high-rate) paced track in `tree`, which has other places for children that must move.
 fn has_spare_places(tree: &Tree) -> bool {
     let load = tree.load();
     tree.state() != State::Origin

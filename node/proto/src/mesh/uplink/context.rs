@@ -43,12 +43,12 @@ impl Context<'_> {
         if tree.source().is_some() { Some(signed_terms(self.announcement(tree)).mode) } else { None }
     }
 
-    /// Whether `child` is shed, and gets nothing while a sibling lags.
+    /// Whether `child` is shed (told to find another parent), and gets nothing while a sibling lags.
     pub(super) fn is_waiting(&self, tree: &Tree, child: &PeerId) -> bool {
         tree.is_deferred(child) && self.mode(tree) == Some(Mode::Live)
     }
 
-    /// The flows of unpaced tracks.
+    /// The flows of unpaced (full-speed) tracks.
     pub(super) fn unpaced_flows<'t>(&self, traffic: &'t Traffic) -> impl Iterator<Item = &'t Flow> {
         let unpaced = traffic
             .tracks
@@ -66,7 +66,7 @@ pub(super) enum Action {
     Event(Event),
     /// Look for a saturated link between sites.
     Survey,
-    /// Ask all members of a track to list it in their rows.
+    /// Ask all members of a track to list it in their rows (gossiped peer-table entries).
     CallRoll(TrackName),
     Tree(TrackName, Input),
     /// Leave the chains of these tracks.

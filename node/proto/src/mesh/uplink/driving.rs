@@ -128,7 +128,7 @@ impl Mesh {
         self.trees.get(track).is_some_and(|tree| tree.state() == State::Origin && tree.load().is_light())
     }
 
-    /// Gives the new tree of `track` its first limit.
+    /// Gives the new tree of `track` its initial, small limit on children.
     pub(in crate::mesh) fn narrow_tree(&mut self, now: Instant, track: &TrackName) {
         if !self.uplink.widening.is_on {
             return;
@@ -256,8 +256,8 @@ impl Mesh {
         let Some(tree) = self.trees.get(track).filter(|tree| tree.state() == State::Origin) else { return };
         let Some(source) = tree.source() else { return };
         let age = self.age_of(now, track, source).unwrap_or(Duration::MAX);
-        // Sparse rows do not show which subscribers wait. News of the publication spreads in one `propagation_delay`, and the joins
-        // take two more.
+        // Sparse rows do not show which subscribers wait. News of the publication spreads in one `propagation_delay`, and the
+        // joins take two more.
         let are_coming = age < YOUNG && (age < 3 * self.propagation_delay() || self.is_awaited(track, source.epoch));
         let members = Members { are_listed: self.is_roll_answered(now, track), are_coming };
         if let Some(load) = self.step_uplink(now, |uplink, cx| uplink.load_of(now, cx, cx.trees.get(track)?, members)) {

@@ -1,7 +1,8 @@
 //! Detects that the outgoing link of this node's site is the bottleneck of a track.
 //!
 //! Many links are slower outbound than inbound. A chain that passes through such a site runs at the outward rate. So the relay
-//! at the site's exit publishes that rate in its row, as the *egress limit*, and trees put the site last.
+//! at the site's exit publishes that rate in its row (gossiped peer-table entry), as the *egress limit*, and trees put the site
+//! last.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +37,7 @@ impl Egress {
         self.limit.is_none_or(|(_, at)| now >= at + BACKLOG_FOR)
     }
 
-    /// Records a sample. `exit` is the flow of an unpaced track to a far child, if there is one.
+    /// Records a sample. `exit` is the flow of an unpaced (full-speed) track to a far child, if there is one.
     /// Returns the rate to that child each time a backlog has lasted for [`BACKLOG_FOR`].
     fn measure(&mut self, now: Instant, exit: Option<&Flow>) -> Option<u64> {
         self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);

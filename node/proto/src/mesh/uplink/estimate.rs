@@ -40,7 +40,7 @@ pub(super) struct Capacity {
     /// The highest rates that traffic or probes (packet trains) have reached since the last measurement.
     sent_max: u64,
     received_max: u64,
-    /// The lower bound of the uplink that the row shows while there is no estimate.
+    /// The lower bound of the uplink that the row (gossiped peer-table entry) shows while there is no estimate.
     bound: Option<u64>,
 }
 

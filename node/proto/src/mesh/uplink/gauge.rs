@@ -57,7 +57,7 @@ pub(super) enum LagContext {
     Excused,
     /// A link between sites may cause the lag.
     Far,
-    /// This node causes the lag: the child is shed, and waits for its siblings.
+    /// This node causes the lag: the child is shed (told to find another parent), and waits for its siblings.
     Deferred,
 }
 

@@ -16,7 +16,7 @@ pub(super) const STARVED_AFTER: Duration = Duration::from_millis(400);
 const CATCH_UP_MIN: Duration = Duration::from_millis(15);
 /// The period over which a late child must catch up too. Between key frames the lag of video shrinks even on a full link.
 const TREND: Duration = Duration::from_secs(4);
-/// A child whose lag reaches this fraction of the ring's time span is about to lose objects.
+/// A child whose lag reaches this fraction of the ring buffer's time span is about to lose objects.
 const RING_END: f64 = 0.9;
 /// Bytes that a new connection absorbs in its socket buffer and one batch. They are not counted as uplink traffic.
 const BUFFER_BYTES: u64 = 2 * Allowance::LEAST_BYTES as u64;
@@ -92,7 +92,7 @@ impl Lag {
         self.behind.push(now, now, flow.behind);
         self.trend.note(now, flow.behind);
         let before = self.behind.iter().next().map_or(Duration::ZERO, |(_, behind)| behind);
-        // At the oldest end of a live ring the lag stops growing, because the child loses objects instead.
+        // At the oldest end of a live ring buffer the lag stops growing, because the child loses objects instead.
         let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
         let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
         let is_losing = is_stuck || self.trend.is_losing || flow.behind + CATCH_UP_MIN > before;

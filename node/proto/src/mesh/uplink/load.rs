@@ -1,8 +1,8 @@
 //! The load that the origin announces for a track: its rate, and the shape of its tree.
 //!
 //! A chain must fit all subscribers within the depth limit. If the whole mesh would fit, they need not be counted. That avoids a
-//! roll call (all members list the track in their rows), after which every move changes a row. On slow links those rows would
-//! take more bandwidth than the track.
+//! roll call (all members list the track in their rows), after which every move changes a row (gossiped peer-table entry). On
+//! slow links those rows would take more bandwidth than the track.
 
 use std::time::{Duration, Instant};
 

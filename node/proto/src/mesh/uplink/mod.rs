@@ -13,7 +13,7 @@
 //!
 //! Each step of the model reads the node through a context, and returns actions. `driving.rs` connects the steps to the mesh.
 //! Terms: a track is *light* if its rate is too low to load a link, and otherwise *heavy*. It is *unpaced* if it is published at
-//! full speed, and otherwise *paced*. A *station* is a node on Wi-Fi.
+//! full speed, and otherwise *paced*. A *station* is a node on Wi-Fi. To *shed* a child is to tell it to find another parent.
 
 mod backlog;
 mod bottleneck;
@@ -90,7 +90,7 @@ pub struct Flow {
     pub bytes: u64,
     /// The age of the oldest local object that has not been sent to the child yet.
     pub behind: Duration,
-    /// The age at which the ring drops objects; `None` if it drops none that the child needs.
+    /// The age at which the ring buffer drops objects; `None` if it drops none that the child needs.
     pub reach: Option<Duration>,
 }
 
@@ -106,8 +106,8 @@ pub(super) struct Uplink {
     capacity: Capacity,
     prober: Prober,
     congestion: Congestion,
-    /// Whether a parent has found this node too slow for a track that its measured downlink carries. The row then omits that
-    /// measurement, so that the next parent does not suspect its own uplink.
+    /// Whether a parent has found this node too slow for a track that its measured downlink carries. The row (gossiped peer-table
+    /// entry) then omits that measurement, so that the next parent does not suspect its own uplink.
     is_downlink_doubtful: bool,
     /// Whether the next division of the uplink sheds the children that do not fit.
     must_cut: bool,

@@ -22,7 +22,8 @@ pub(super) struct Subscribers {
 }
 
 impl Subscribers {
-    /// The subscribers of `track` if they `are_listed` in the rows. Otherwise every other node may be one.
+    /// The subscribers of `track` if they `are_listed` in the rows (gossiped peer-table entries). Otherwise every other node may
+    /// be one.
     pub(super) fn of(cx: &Context<'_>, track: &TrackName, are_listed: bool) -> Self {
         let mut subscribers = Self { max_depth: cx.max_depth.into(), ..Self::default() };
         for row in cx.table.iter_live().filter(|row| row.peer != cx.me) {
@@ -47,7 +48,8 @@ impl Subscribers {
         self.feeders + self.leaves
     }
 
-    /// The number of children that each node feeds on an unpaced track: the fewest with which every subscriber has a parent.
+    /// The number of children that each node feeds on an unpaced (full-speed) track: the fewest with which every subscriber has a
+    /// parent.
     pub(super) fn unpaced_children(&self) -> u16 {
         if self.are_within_depth() && self.leaves <= 1 {
             return 1;

@@ -150,8 +150,8 @@ pub(super) fn fitting(uses: &[TrackDemand], estimate: Option<u64>, is_cut: bool)
     children_max
 }
 
-/// The bandwidth for two children of the only heavy track and for all light tracks, if the uplink carries that; otherwise 0. See
-/// [`Load::fitting_into`].
+/// The bandwidth for two children of the only heavy (high-rate) track and for all light tracks, if the uplink carries that;
+/// otherwise 0. See [`Load::fitting_into`].
 fn room_for_two(uses: &[TrackDemand], carries: f64) -> f64 {
     let (heavy, light): (Vec<&TrackDemand>, Vec<&TrackDemand>) = uses.iter().partition(|of| of.is_heavy(carries));
     let [only] = heavy[..] else { return 0.0 };

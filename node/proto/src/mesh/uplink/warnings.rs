@@ -84,7 +84,7 @@ impl Uplink {
     }
 }
 
-/// The other members of `tree`, by their rows.
+/// The other members of `tree`, by their rows (gossiped peer-table entries).
 fn subscribers<'a>(cx: &Context<'a>, tree: &Tree) -> Vec<(&'a Row, &'a TrackEntry)> {
     let others = cx.table.iter_live().filter(|row| row.peer != cx.me);
     others.filter_map(|row| Some((row, row.tracks.get(tree.track())?))).collect()

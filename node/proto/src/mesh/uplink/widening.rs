@@ -25,7 +25,8 @@ const UNPLACED_FOR: Duration = Duration::from_secs(2);
 /// levels, but leaves no room to catch up where a link carries just three.
 pub(super) const UNPROVEN_CHILDREN: u16 = 2;
 
-/// A light track that is not proved to stay so may be a slide before a film. It counts with this rate, that of HD video.
+/// A light (low-rate) track that is not proved to stay so may be a slide before a film. It counts with this rate, that of HD
+/// video.
 const HD_VIDEO_BYTES_PER_S: u64 = 1_000_000;
 
 /// A link is much slower than the others if the [usual](usual_uplink) one is this many times as fast.

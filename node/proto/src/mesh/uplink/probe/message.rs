@@ -1,4 +1,4 @@
-//! The messages of a link probe. They go only to peers whose rows say that they accept probes.
+//! The messages of a link probe. They go only to peers whose rows (gossiped peer-table entries) say that they accept probes.
 
 use serde::{Deserialize, Serialize};
 

@@ -151,7 +151,7 @@ impl Prober {
     }
 
     /// Called when the peer table has changed. A new member may be the partner that was missing. The series begins when
-    /// no more arrive, because their rows load slow links.
+    /// no more arrive, because their rows (gossiped peer-table entries) load slow links.
     pub(super) fn on_table_changed(&mut self, step: &mut Step<'_, '_>) {
         let (before, latest) = &mut self.members;
         let has_grown = std::mem::replace(before, step.cx.table.live_len()) < *before;
