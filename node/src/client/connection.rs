@@ -213,7 +213,7 @@ impl Client {
 
     async fn within<T>(&self, limit: Duration, answer: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         timeout(limit, answer).await.unwrap_or_else(|_| {
-            let message = format!("the node on {} did not answer within 30 s", self.socket.display());
+            let message = format!("the node on {} did not answer within {} s", self.socket.display(), limit.as_secs());
             Err(Failure::new(Exit::Timeout, message, "is its machine overloaded? try again"))
         })
     }

@@ -216,7 +216,7 @@ fn register_topics(registry: &mut Registry, node: &Node) {
         ("topic_written_messages", "Messages written on this node", stats.written),
         ("topic_written_bytes", "Payload bytes of the messages written on this node", stats.written_bytes),
         ("topic_received_messages", "Messages received from other nodes", stats.received),
-        ("topic_received_bytes", "Payload bytes of the messages written on this node", stats.received_bytes),
+        ("topic_received_bytes", "Payload bytes of the messages received from other nodes", stats.received_bytes),
         ("topic_recovered_messages", "Messages received from a node other than their writer", stats.recovered),
         ("topic_sent_bytes", "Bytes of all frames of topics and requests sent to other nodes", stats.sent_bytes),
         ("topic_gaps", "Gaps reported to listeners", stats.gaps),

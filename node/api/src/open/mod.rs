@@ -215,7 +215,6 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
 struct Port {
     listener: TcpListener,
     page: Arc<Page>,
-
     purpose: Purpose,
 }
 

@@ -69,7 +69,7 @@ pub(crate) struct Node {
     is_stopping: bool,
     has_left: bool,
     /// The advert with which it has left.
-    drain_subscribers: Option<Vec<u8>>,
+    last_advert: Option<Vec<u8>>,
 }
 
 pub(crate) struct Running {
@@ -294,7 +294,7 @@ impl Mesh {
         }
         self.save(node);
         self.nodes[node].has_left = true;
-        self.nodes[node].drain_subscribers = self.with(node, |own, _| own.advert.clone()).flatten();
+        self.nodes[node].last_advert = self.with(node, |own, _| own.advert.clone()).flatten();
         self.kill(node);
     }
 
@@ -370,7 +370,7 @@ impl Mesh {
         let of = &self.nodes[subject];
         let row = match (&of.running, of.island == self.nodes[observer].island) {
             (Some(running), true) => (Presence::Live, running.advert.clone()),
-            (None, true) if of.has_left => (Presence::Left, of.drain_subscribers.clone()),
+            (None, true) if of.has_left => (Presence::Left, of.last_advert.clone()),
             _ if may_die => (Presence::Dead, None),
             _ => return,
         };

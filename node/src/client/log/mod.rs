@@ -145,11 +145,11 @@ pub(crate) async fn publish(
         () = log.stop.asked.cancelled() => {}
         outcome = &mut running => return outcome.map(|()| None),
     }
-    let drain_subscribers = log.drain_subscribers();
-    tokio::pin!(drain_subscribers);
+    let draining = log.drain_subscribers();
+    tokio::pin!(draining);
     Ok(tokio::select! {
-        _ = &mut running => drain_subscribers.await,
-        lacking = &mut drain_subscribers => {
+        _ = &mut running => draining.await,
+        lacking = &mut draining => {
             log.stop.over.cancel();
             let _ = timeout(PAUSE_TIMEOUT, running).await;
             lacking
