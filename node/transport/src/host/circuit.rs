@@ -23,13 +23,7 @@ use libp2p::{
     multiaddr::Protocol,
 };
 
-use super::{
-    Command, DialFailure, Host, HostEvent, OpenError, Stream,
-    dial::{Attempt, Purpose},
-    handler::Bulk,
-    ids,
-    swarm::Driver,
-};
+use super::{Host, OpenError, Stream, dial::Attempt, handler::Bulk, ids, swarm::Driver};
 
 /// One end of a circuit.
 #[derive(Debug)]
@@ -150,25 +144,20 @@ impl Host {
     /// Like [`Host::try_dial`], over a circuit to `peer`.
     #[must_use]
     pub fn try_dial_circuit(&self, dial: u64, peer: PeerId, circuit: Circuit) -> bool {
-        self.commands.try_send(Command::DialCircuit { dial, peer, circuit }).is_ok()
+        self.try_send(move |driver| driver.dial_circuit(dial, peer, circuit))
     }
 
     /// Treats `circuit` as an incoming connection. Drops it if the command queue is full.
     pub fn accept_circuit(&self, circuit: Circuit) {
-        let _ = self.commands.try_send(Command::AcceptCircuit { circuit });
+        self.try_send(move |driver| lock(&driver.circuits.0).incoming.push_back(circuit));
     }
 }
 
 impl Driver {
     /// Makes a link to `peer` over `circuit`, as the dial with the number `dial`.
-    pub(super) fn dial_circuit(&mut self, dial: u64, peer: PeerId, circuit: Circuit) {
+    fn dial_circuit(&mut self, dial: u64, peer: PeerId, circuit: Circuit) {
         let addresses = vec![circuit.address()];
-        let purpose = Purpose::Link { dial, peer: Some(peer), addresses: addresses.clone() };
-        let Some(id) = self.dials.start(purpose) else {
-            let reason = DialFailure::Denied("too many dials are under way".into());
-            self.outbox.push_back(HostEvent::DialFailed { dial, peer: Some(peer), addresses, reason });
-            return;
-        };
+        let Some(id) = self.start_link_dial(dial, Some(peer), &addresses) else { return };
         if let Some(started) = self.dials.get_mut(id) {
             started.attempts.push_back(Attempt { peer: Some(ids::to_libp2p(&peer)), addresses });
         }
@@ -176,10 +165,5 @@ impl Driver {
         self.next_attempt(id);
         // The swarm may have refused the dial without asking the transport.
         lock(&self.circuits.0).outgoing = None;
-    }
-
-    /// Treats `circuit` as an incoming connection.
-    pub(super) fn accept_circuit(&self, circuit: Circuit) {
-        lock(&self.circuits.0).incoming.push_back(circuit);
     }
 }

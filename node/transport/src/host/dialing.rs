@@ -22,19 +22,32 @@ use super::{
     swarm::Driver,
 };
 
+const TOO_MANY_DIALS: &str = "too many dials are under way";
+
 impl Driver {
     pub(super) fn dial_link(&mut self, dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr>) {
         if peer.is_some_and(|peer| ids::to_libp2p(&peer) == *self.swarm.local_peer_id()) {
             self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason: DialFailure::SelfDial });
             return;
         }
-        let purpose = Purpose::Link { dial, peer, addresses: addresses.clone() };
-        let Some(id) = self.dials.start(purpose) else {
-            let reason = DialFailure::Denied("too many dials are under way".into());
-            self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
-            return;
-        };
-        self.resolve(id, addresses);
+        if let Some(id) = self.start_link_dial(dial, peer, &addresses) {
+            self.resolve(id, addresses);
+        }
+    }
+
+    /// Registers the dial of a link. If too many dials are pending, reports its failure instead.
+    pub(super) fn start_link_dial(
+        &mut self,
+        dial: u64,
+        peer: Option<PeerId>,
+        addresses: &[Multiaddr],
+    ) -> Option<DialId> {
+        let id = self.dials.start(Purpose::Link { dial, peer, addresses: addresses.to_vec() });
+        if id.is_none() {
+            let reason = DialFailure::Denied(TOO_MANY_DIALS.into());
+            self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses: addresses.to_vec(), reason });
+        }
+        id
     }
 
     pub(super) fn identify(&mut self, address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>>) {

@@ -64,6 +64,7 @@ pub use strangers::Stranger;
 pub use stream::Stream;
 
 use handler::{Bulk, Reply};
+use swarm::Driver;
 
 /// The configuration of a host.
 #[derive(Clone)]
@@ -303,22 +304,8 @@ pub enum HostEvent {
     },
 }
 
-/// A command to the swarm task.
-#[derive(Debug)]
-enum Command {
-    Dial { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
-    DialCircuit { dial: u64, peer: PeerId, circuit: Circuit },
-    AcceptCircuit { circuit: Circuit },
-    Identify { address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>> },
-    OpenData { peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply },
-    SeekBetterPath { peer: PeerId, addresses: Vec<Multiaddr> },
-    CloseLink { connection: ConnectionId },
-    Disconnect { peer: PeerId },
-    Provide { key: [u8; 32] },
-    StopProviding { key: [u8; 32] },
-    FindProviders { key: [u8; 32] },
-    AddKnown { peer: PeerId, addresses: Vec<Multiaddr> },
-}
+/// Work that a [`Host`] has the swarm task do.
+type Command = Box<dyn FnOnce(&mut Driver) + Send>;
 
 /// The capacity of the swarm task's command queue.
 const COMMANDS_MAX: usize = 256;
@@ -351,7 +338,7 @@ pub fn start(config: HostConfig, next_ports: u16) -> Result<(Host, mpsc::Receive
     let (stop, stop_in) = mpsc::channel(1);
     let (events, events_out) = mpsc::channel(EVENTS_MAX);
     let mut metrics = Registry::default();
-    let (driver, me) = swarm::Driver::new(&config, next_ports, events, &mut metrics)?;
+    let (driver, me) = Driver::new(&config, next_ports, events, &mut metrics)?;
     banyan_system::spawn(driver.run(commands_in, stop_in));
     Ok((Host { commands, stop, me, metrics: Arc::new(metrics) }, events_out))
 }
@@ -376,7 +363,7 @@ impl Host {
     /// if the command queue is full; no event follows then.
     #[must_use]
     pub fn try_dial(&self, dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr>) -> bool {
-        self.commands.try_send(Command::Dial { dial, peer, addresses }).is_ok()
+        self.try_send(move |driver| driver.dial_link(dial, peer, addresses))
     }
 
     /// Returns the id of the mesh node that answers at `address`. Makes no link, because a second link to a peer would
@@ -384,7 +371,7 @@ impl Host {
     pub async fn identify(&self, address: Multiaddr) -> Result<PeerId, DialFailure> {
         let (reply, answer) = oneshot::channel();
         // If the command cannot be sent, `reply` is dropped, and the wait below fails.
-        let _ = self.commands.send(Command::Identify { address, reply }).await;
+        let _ = self.commands.send(Box::new(move |driver| driver.identify(address, reply))).await;
         answer.await.unwrap_or_else(|_| Err(DialFailure::Denied("the host is busy, or has stopped".into())))
     }
 
@@ -436,7 +423,8 @@ impl Host {
     async fn try_open(&self, peer: PeerId, addresses: Vec<Multiaddr>, bulk: Bulk) -> Result<Stream, OpenError> {
         let (reply, answer) = oneshot::channel();
         let reply = Reply { bulk, answer: reply };
-        self.commands.send(Command::OpenData { peer, addresses, reply }).await.map_err(|_| OpenError::Stopped)?;
+        let open: Command = Box::new(move |driver| driver.open_data(peer, addresses, reply));
+        self.commands.send(open).await.map_err(|_| OpenError::Stopped)?;
         // A dropped reply means that the connection closed or the host stopped. If the host stopped, the retry reports that.
         answer.await.unwrap_or(Err(OpenError::Closed))
     }
@@ -444,39 +432,47 @@ impl Host {
     /// Replaces the data connections to `peer` if one of its `addresses` offers a better network path; see
     /// [`HostEvent::Moved`]. Does nothing while the command queue is full.
     pub fn seek_better_path(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
-        let _ = self.commands.try_send(Command::SeekBetterPath { peer, addresses });
+        self.try_send(move |driver| driver.seek_better_path(Instant::now(), peer, &addresses));
     }
 
     /// Closes one connection, within 1 s. Returns `false` if the command queue is full.
     pub fn close_link(&self, connection: ConnectionId) -> bool {
-        self.commands.try_send(Command::CloseLink { connection }).is_ok()
+        self.try_send(move |driver| _ = driver.swarm.close_connection(connection))
     }
 
     /// Closes all connections of a peer. Returns `false` if the command queue is full.
     pub fn disconnect(&self, peer: PeerId) -> bool {
-        self.commands.try_send(Command::Disconnect { peer }).is_ok()
+        self.try_send(move |driver| _ = driver.swarm.disconnect_peer_id(ids::to_libp2p(&peer)))
     }
 
     /// Announces through Kademlia that this host provides `key`. Returns `false` if the command queue is full.
     pub fn provide(&self, key: [u8; 32]) -> bool {
-        self.commands.try_send(Command::Provide { key }).is_ok()
+        self.try_send(move |driver| driver.discovery.provide(Instant::now(), &mut driver.swarm, key))
     }
 
     /// Undoes [`Host::provide`]. Other nodes forget the record within 30 min. Returns `false` if the command queue is full.
     pub fn stop_providing(&self, key: [u8; 32]) -> bool {
-        self.commands.try_send(Command::StopProviding { key }).is_ok()
+        self.try_send(move |driver| driver.swarm.behaviour_mut().kad.stop_providing(&key.to_vec().into()))
     }
 
     /// Looks for providers of `key`. Any number of [`HostEvent::Found`] events follow within 10 s. Returns `false` if the
     /// command queue is full.
     pub fn find_providers(&self, key: [u8; 32]) -> bool {
-        self.commands.try_send(Command::FindProviders { key }).is_ok()
+        self.try_send(move |driver| driver.discovery.find_providers(Instant::now(), &mut driver.swarm, key))
     }
 
     /// Adds a peer to Kademlia's routing table, and from then on also adds every peer that connects. Meant for meshes too
     /// large for gossip to spread every row. Returns `false` if the command queue is full.
     pub fn add_known(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> bool {
-        self.commands.try_send(Command::AddKnown { peer, addresses }).is_ok()
+        self.try_send(move |driver| {
+            driver.discovery.mark_large_mesh();
+            driver.discovery.add_known(ids::to_libp2p(&peer), addresses);
+        })
+    }
+
+    /// Queues `command` for the swarm task. Returns `false` if the queue is full.
+    fn try_send(&self, command: impl FnOnce(&mut Driver) + Send + 'static) -> bool {
+        self.commands.try_send(Box::new(command)).is_ok()
     }
 
     /// Closes all connections and stops; takes at most 1.5 s. The events need not be read meanwhile.

@@ -178,7 +178,7 @@ impl Driver {
                 () = events.closed() => break None,
                 done = stop.recv() => break done,
                 command = commands.recv(), if room => match command {
-                    Some(command) => self.on_command(command),
+                    Some(command) => command(&mut self),
                     None => break None,
                 },
                 event = self.swarm.select_next_some(), if room => self.on_swarm_event(event),
@@ -253,33 +253,6 @@ impl Driver {
         };
         let _ = timeout(SHUTDOWN_TIMEOUT, closed).await;
     }
-
-    fn on_command(&mut self, command: Command) {
-        let now = Instant::now();
-        match command {
-            Command::Dial { dial, peer, addresses } => self.dial_link(dial, peer, addresses),
-            Command::DialCircuit { dial, peer, circuit } => self.dial_circuit(dial, peer, circuit),
-            Command::AcceptCircuit { circuit } => self.accept_circuit(circuit),
-            Command::Identify { address, reply } => self.identify(address, reply),
-            Command::OpenData { peer, addresses, reply } => self.open_data(peer, addresses, reply),
-            Command::SeekBetterPath { peer, addresses } => self.seek_better_path(now, peer, &addresses),
-            Command::CloseLink { connection, .. } => {
-                self.swarm.close_connection(connection);
-            }
-            Command::Disconnect { peer } => {
-                let _ = self.swarm.disconnect_peer_id(ids::to_libp2p(&peer)); // Err: not connected
-            }
-            Command::Provide { key } => self.discovery.provide(now, &mut self.swarm, key),
-            Command::StopProviding { key } => self.swarm.behaviour_mut().kad.stop_providing(&key.to_vec().into()),
-            Command::FindProviders { key } => self.discovery.find_providers(now, &mut self.swarm, key),
-            Command::AddKnown { peer, addresses } => {
-                self.discovery.mark_large_mesh();
-                self.discovery.add_known(ids::to_libp2p(&peer), addresses);
-            }
-        }
-    }
-
-    // The swarm's events.
 
     fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         // Do not record external address candidates or identify details: remote peers would choose the metrics' labels.
