@@ -10,7 +10,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
-    task::Poll,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -233,7 +233,7 @@ impl Authenticator {
         io::Error::other(Refused::NotAdmitted)
     }
 
-    /// Sets `is_refused` if the listener's proof is wrong.
+    /// Sets `is_refused` if the listener's proof is wrong. The result cannot say so: the listener may close the connection first.
     async fn try_dial(&self, muxer: &mut StreamMuxerBox, binding: Binding, is_refused: &mut bool) -> io::Result<()> {
         let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
         drive_until(muxer, async {
@@ -343,8 +343,6 @@ async fn exchange_hello(
 pub(super) fn binding(mesh: &MeshName, dialer: PeerId, listener: PeerId) -> Binding {
     Binding { dialer, listener, mesh: mesh.clone() }
 }
-
-type Context<'a> = std::task::Context<'a>;
 
 /// Polls for a stream, and drives the connection while there is none.
 fn with_muxer<T>(

@@ -85,7 +85,8 @@ pub(super) fn protocol(config: &HostConfig, name: &str) -> StreamProtocol {
     StreamProtocol::try_from_owned(format!("/banyan/{}/{name}", config.mesh)).expect("it starts with a slash")
 }
 
-fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+/// The first IP address in `address`, whatever surrounds it.
+pub(super) fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
     address.iter().find_map(|part| match part {
         Protocol::Ip4(ip) => Some(ip.into()),
         Protocol::Ip6(ip) => Some(ip.to_canonical()),

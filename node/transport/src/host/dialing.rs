@@ -78,13 +78,9 @@ impl Driver {
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();
         match self.own.plan(Instant::now(), peer, &all) {
             Ok(attempts) => dial.attempts = attempts,
-            Err(failure) => {
-                if resolved.is_empty() && dial.failure.is_some() {
-                    // Keep the resolver's error, which is more informative.
-                } else {
-                    dial.record_failure(failure);
-                }
-            }
+            // Keep the resolver's error, which is more informative.
+            Err(_) if resolved.is_empty() && dial.failure.is_some() => {}
+            Err(failure) => dial.record_failure(failure),
         }
         if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move(_)) {
             let choice = dial.attempts.iter_mut().filter(|attempt| attempt.addresses.len() > 1);
@@ -159,13 +155,16 @@ impl Driver {
                 logging::debug!(peer = %successor.peer, "a better network path does not work: {reason}")
             }
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
-            Purpose::Data { peer, carrier } => {
-                let link = self.link_of(&peer);
-                for reply in self.data[carrier].failed(Instant::now(), peer, link, &reason) {
-                    if let Some(link) = link {
-                        self.open_on(peer, link, reply);
-                    }
-                }
+            Purpose::Data { peer, carrier } => self.on_data_dial_failed(peer, carrier, &reason),
+        }
+    }
+
+    /// Opens the streams that have waited for a data connection on the peer's link instead, or fails them if it has none.
+    fn on_data_dial_failed(&mut self, peer: PeerId, carrier: usize, failure: &DialFailure) {
+        let link = self.link_of(&peer);
+        for reply in self.data[carrier].failed(Instant::now(), peer, link, failure) {
+            if let Some(link) = link {
+                self.open_on(peer, link, reply);
             }
         }
     }
@@ -183,14 +182,7 @@ impl Driver {
             Decision::Done => {}
             Decision::Dial => match self.dials.start(Purpose::Data { peer, carrier }) {
                 Some(id) => self.resolve(id, addresses),
-                None => {
-                    let failure = DialFailure::Denied("too many dials are under way".into());
-                    for reply in self.data[carrier].failed(Instant::now(), peer, link, &failure) {
-                        if let Some(link) = link {
-                            self.open_on(peer, link, reply);
-                        }
-                    }
-                }
+                None => self.on_data_dial_failed(peer, carrier, &DialFailure::Denied(TOO_MANY_DIALS.into())),
             },
         }
     }

@@ -146,13 +146,12 @@ impl Discovery {
 
     /// Waits for the next peer that mDNS discovers. Cancel-safe.
     pub(super) async fn next_found(&mut self) -> Found {
-        match &mut self.mdns {
-            Some(mdns) => match mdns.found().await {
-                Some(found) => found,
-                None => pending().await,
-            },
-            None => pending().await,
+        if let Some(mdns) = &mut self.mdns
+            && let Some(found) = mdns.found().await
+        {
+            return found;
         }
+        pending().await
     }
 
     /// Call about once a second. Returns the peers to report.
@@ -185,9 +184,13 @@ impl Discovery {
 
     /// Queues a peer of this mesh and its addresses for the routing table.
     pub(super) fn add_known(&mut self, peer: Libp2pId, addresses: Vec<Multiaddr>) {
-        for address in addresses.iter().map(resolve::bare) {
-            if resolve::dialable(&address).is_ok() {
-                add_within_limits(&mut self.queued, QUEUED_PEERS_MAX, peer, address);
+        if self.queued.len() >= QUEUED_PEERS_MAX && !self.queued.contains_key(&peer) {
+            return;
+        }
+        for address in addresses.iter().map(resolve::bare).filter(|address| resolve::dialable(address).is_ok()) {
+            let known = self.queued.entry(peer).or_default();
+            if known.len() < ADDRESSES_MAX {
+                known.insert(address);
             }
         }
     }
@@ -251,20 +254,6 @@ impl Discovery {
             _ => Vec::new(),
         }
     }
-}
-
-/// Adds `address` for `peer`. Returns `false` if it is already known or a limit is reached.
-fn add_within_limits(
-    peers: &mut BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
-    peers_max: usize,
-    peer: Libp2pId,
-    address: Multiaddr,
-) -> bool {
-    if peers.len() >= peers_max && !peers.contains_key(&peer) {
-        return false;
-    }
-    let addresses = peers.entry(peer).or_default();
-    addresses.len() < ADDRESSES_MAX && addresses.insert(address)
 }
 
 /// Builds the `Found` event for `provider`. Kademlia reports no addresses, so they are read from its query and its store.

@@ -268,12 +268,10 @@ impl Driver {
             SwarmEvent::Behaviour(BehaviourEvent::Identify(event)) => {
                 // Close only after the identify message. Before it, the remote may still be in the handshake and count a
                 // refusal.
-                if let identify::Event::Received { connection_id, .. } = &event
-                    && self.identified.remove(connection_id)
-                {
-                    self.swarm.close_connection(*connection_id);
-                }
                 if let identify::Event::Received { connection_id, .. } = &event {
+                    if self.identified.remove(connection_id) {
+                        self.swarm.close_connection(*connection_id);
+                    }
                     self.on_successor_accepted(*connection_id);
                 }
                 self.discovery.on_identify(event, &self.remotes);
@@ -340,31 +338,29 @@ impl Driver {
             self.revocation.on_established(connection, peer);
         }
         let Some((id, dial)) = self.dials.waiting_for(connection) else { return };
-        if matches!(dial.purpose, Purpose::Identify(_)) {
-            self.dials.detach(connection);
-            self.identified.insert(connection);
-            if let (Some(Purpose::Identify(reply)), Some(peer)) =
-                (self.dials.finish(id).map(|dial| dial.purpose), ids::from_libp2p(peer))
-            {
-                let _ = reply.send(Ok(peer));
-            }
-            return;
-        }
-        if let Purpose::Move(successor) = dial.purpose {
-            self.dials.finish(id);
-            self.carriers.insert(connection, successor.peer);
-            self.successors.insert(connection, successor);
-            return;
-        }
         // A link's dial stays pending until its control stream is negotiated.
-        if let Purpose::Data { peer: wanted, carrier } = dial.purpose {
-            debug_assert_eq!(ids::from_libp2p(peer), Some(wanted), "the swarm checks the peer of a dial");
-            self.dials.detach(connection);
-            self.dials.finish(id);
-            self.carriers.insert(connection, wanted);
-            for reply in self.data[carrier].connected(Instant::now(), wanted, connection) {
-                self.open_on(wanted, connection, reply);
+        if matches!(dial.purpose, Purpose::Link { .. }) {
+            return;
+        }
+        match self.dials.finish(id).map(|dial| dial.purpose) {
+            Some(Purpose::Identify(reply)) => {
+                self.identified.insert(connection);
+                if let Some(peer) = ids::from_libp2p(peer) {
+                    let _ = reply.send(Ok(peer));
+                }
             }
+            Some(Purpose::Move(successor)) => {
+                self.carriers.insert(connection, successor.peer);
+                self.successors.insert(connection, successor);
+            }
+            Some(Purpose::Data { peer: wanted, carrier }) => {
+                debug_assert_eq!(ids::from_libp2p(peer), Some(wanted), "the swarm checks the peer of a dial");
+                self.carriers.insert(connection, wanted);
+                for reply in self.data[carrier].connected(Instant::now(), wanted, connection) {
+                    self.open_on(wanted, connection, reply);
+                }
+            }
+            Some(Purpose::Link { .. }) | None => {}
         }
     }
 

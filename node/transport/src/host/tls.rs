@@ -26,8 +26,7 @@ use libp2p::{
 };
 use libp2p_tls::certificate;
 use rustls::{
-    ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
-    SupportedCipherSuite,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme, SupportedCipherSuite,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -172,24 +171,13 @@ where
 }
 
 fn finish<C>(mut stream: TlsStream<C>) -> Result<(PeerId, TlsStream<C>), TlsError> {
-    let peer = match &mut stream {
-        TlsStream::Client(stream) => {
-            let session = stream.get_mut().1;
-            session.set_buffer_limit(Some(BUFFER_BYTES));
-            peer_of(session)?
-        }
-        TlsStream::Server(stream) => {
-            let session = stream.get_mut().1;
-            session.set_buffer_limit(Some(BUFFER_BYTES));
-            peer_of(session)?
-        }
-    };
+    match &mut stream {
+        TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
+        TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
+    }
+    let Some([certificate]) = stream.get_ref().1.peer_certificates() else { return Err(TlsError::NoCertificate) };
+    let peer = Certificate::verify(certificate, SystemTime::now())?.peer();
     Ok((peer, stream))
-}
-
-fn peer_of(session: &CommonState) -> Result<PeerId, TlsError> {
-    let Some([certificate]) = session.peer_certificates() else { return Err(TlsError::NoCertificate) };
-    Ok(Certificate::verify(certificate, SystemTime::now())?.peer())
 }
 
 /// Accepts exactly one self-signed certificate whose extension is signed by the peer's key.
@@ -242,6 +230,7 @@ fn schemes() -> Vec<SignatureScheme> {
     ]
 }
 
+// rustls has one trait for each side of the handshake, so the same checks are wired up twice.
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -279,10 +268,6 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl ClientCertVerifier for Verifier {
-    fn offer_client_auth(&self) -> bool {
-        true
-    }
-
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

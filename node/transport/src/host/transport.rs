@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
-use futures::future::{BoxFuture, Either, FutureExt};
+use futures::future::{BoxFuture, FutureExt};
 use libp2p::{
     Multiaddr, Transport as _,
     core::{
@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     HostConfig, HostError,
     authenticator::{self, Authenticator},
+    behaviour,
     circuit::Circuits,
     ids::{self, Libp2pId},
     outflow::Outflow,
@@ -141,10 +142,7 @@ fn direct(identity: &Keypair, tls: Tls) -> Boxed<Output> {
         })
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
 
-    let either = OrTransport::new(tcp, quic).map(|output, _| match output {
-        Either::Left(output) | Either::Right(output) => output,
-    });
-    either.boxed()
+    OrTransport::new(tcp, quic).map(|output, _| output.into_inner()).boxed()
 }
 
 /// A transport that checks each connection's peer id and runs the admission handshake.
@@ -215,11 +213,7 @@ impl Checked {
     where
         F: Future<Output = io::Result<Output>> + Send + 'static,
     {
-        let host = from.iter().find_map(|part| match part {
-            Protocol::Ip4(host) => Some(IpAddr::from(host)),
-            Protocol::Ip6(host) => Some(IpAddr::from(host)),
-            _ => None,
-        });
+        let host = behaviour::ip_of(from);
         match self.authenticator.allows_incoming(host) {
             true => self.check(connecting, Direction::Accepted(host), HANDSHAKE_TIMEOUT),
             false => std::future::ready(Err(io::Error::other(Refused::Ignored))).boxed(),
