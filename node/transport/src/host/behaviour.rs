@@ -26,7 +26,7 @@ use libp2p::{
 
 use super::{
     HostConfig, discovery,
-    handler::{Event, Handler, Protocols, Reply, Role},
+    handler::{Bulk, Event, Handler, Kind, Protocols, Reply, Role},
     ids::Libp2pId,
     revocation,
 };
@@ -52,15 +52,16 @@ impl Behaviour {
             .with_max_established_per_peer(Some(config.limits.connections_per_peer))
             .with_max_pending_incoming(Some(config.limits.pending_incoming))
             .with_max_pending_outgoing(Some(PENDING_OUTGOING_MAX));
-        let protocols = Protocols {
-            control: protocol(config, "control/1"),
-            data: protocol(config, "data/2"),
-            streams: protocol(config, "streams/1"),
-            library: protocol(config, "library/1"),
-            topics: protocol(config, "topics/1"),
-            circuit: protocol(config, "circuit/1"),
-            admission: protocol(config, revocation::PROTOCOL),
-        };
+        let names = [
+            (Kind::Control, "control/1"),
+            (Kind::Bulk(Bulk::Data), "data/2"),
+            (Kind::Bulk(Bulk::Streams), "streams/1"),
+            (Kind::Bulk(Bulk::Library), "library/1"),
+            (Kind::Bulk(Bulk::Topics), "topics/1"),
+            (Kind::Bulk(Bulk::Circuit), "circuit/1"),
+            (Kind::Bulk(Bulk::Admission), revocation::PROTOCOL),
+        ];
+        let protocols = Protocols(names.map(|(kind, name)| (kind, protocol(config, name))));
         let identify = identify::Config::new(identify_version(config), identity.public())
             .with_agent_version(concat!("banyan/", env!("CARGO_PKG_VERSION")).into())
             .with_interval(IDENTIFY_INTERVAL)

@@ -79,16 +79,14 @@ pub(super) enum Role {
     Listener,
 }
 
-/// The protocols of a mesh.
+/// The protocols of a mesh: one id for each kind of stream.
 #[derive(Debug, Clone)]
-pub(super) struct Protocols {
-    pub(super) control: StreamProtocol,
-    pub(super) data: StreamProtocol,
-    pub(super) streams: StreamProtocol,
-    pub(super) library: StreamProtocol,
-    pub(super) topics: StreamProtocol,
-    pub(super) circuit: StreamProtocol,
-    pub(super) admission: StreamProtocol,
+pub(super) struct Protocols(pub(super) [(Kind, StreamProtocol); 7]);
+
+impl Protocols {
+    fn id_of(&self, kind: Kind) -> StreamProtocol {
+        self.0.iter().find(|(known, _)| *known == kind).expect("every kind has an id").1.clone()
+    }
 }
 
 /// An event from a handler.
@@ -147,13 +145,13 @@ impl Handler {
         };
         if role == Role::Link {
             handler.has_control = true;
-            handler.request(handler.protocols.control.clone(), Request::Control);
+            handler.request(Kind::Control, Request::Control);
         }
         handler
     }
 
-    fn request(&mut self, protocol: StreamProtocol, request: Request) {
-        let protocol = SubstreamProtocol::new(ReadyUpgrade::new(protocol), request);
+    fn request(&mut self, kind: Kind, request: Request) {
+        let protocol = SubstreamProtocol::new(ReadyUpgrade::new(self.protocols.id_of(kind)), request);
         self.queue.push_back(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
     }
 
@@ -232,15 +230,7 @@ impl ConnectionHandler for Handler {
     fn on_behaviour_event(&mut self, reply: Reply) {
         if self.has_room(&self.outbound) {
             let slot = Arc::clone(&self.outbound);
-            let protocol = match reply.bulk {
-                Bulk::Data => self.protocols.data.clone(),
-                Bulk::Streams => self.protocols.streams.clone(),
-                Bulk::Library => self.protocols.library.clone(),
-                Bulk::Topics => self.protocols.topics.clone(),
-                Bulk::Circuit => self.protocols.circuit.clone(),
-                Bulk::Admission => self.protocols.admission.clone(),
-            };
-            self.request(protocol, Request::Data { reply, slot });
+            self.request(Kind::Bulk(reply.bulk), Request::Data { reply, slot });
         } else {
             let _ = reply.send(Err(OpenError::TooMany));
         }
@@ -271,7 +261,7 @@ impl ConnectionHandler for Handler {
     }
 }
 
-/// Which of our protocols an inbound stream speaks.
+/// Which of our protocols a stream speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Control,
@@ -283,8 +273,7 @@ impl UpgradeInfo for Protocols {
     type InfoIter = [StreamProtocol; 7];
 
     fn protocol_info(&self) -> Self::InfoIter {
-        [&self.control, &self.data, &self.streams, &self.library, &self.topics, &self.circuit, &self.admission]
-            .map(Clone::clone)
+        self.0.clone().map(|(_, id)| id)
     }
 }
 
@@ -294,21 +283,7 @@ impl InboundUpgrade<libp2p::Stream> for Protocols {
     type Future = Ready<Result<Self::Output, Infallible>>;
 
     fn upgrade_inbound(self, stream: libp2p::Stream, protocol: StreamProtocol) -> Self::Future {
-        let kind = if protocol == self.control {
-            Kind::Control
-        } else if protocol == self.streams {
-            Kind::Bulk(Bulk::Streams)
-        } else if protocol == self.library {
-            Kind::Bulk(Bulk::Library)
-        } else if protocol == self.topics {
-            Kind::Bulk(Bulk::Topics)
-        } else if protocol == self.circuit {
-            Kind::Bulk(Bulk::Circuit)
-        } else if protocol == self.admission {
-            Kind::Bulk(Bulk::Admission)
-        } else {
-            Kind::Bulk(Bulk::Data)
-        };
+        let (kind, _) = self.0.into_iter().find(|(_, id)| *id == protocol).expect("only these ids are offered");
         ready(Ok((kind, stream)))
     }
 }
