@@ -8,7 +8,7 @@ use super::{
     Frame, Integrity, Mode, Track, TrackConfig,
     epochs::Late,
     ring::{Position, Push},
-    seal::{Forged, Scope, Seal, TooMuch, Unsealed},
+    seal::{Forged, Scope, Seal, Unsealed},
     track::ReaderKind,
 };
 
@@ -46,12 +46,6 @@ pub enum PullError {
     /// The parent cut this node off, because this node stalled a reliable track for too long.
     #[error("this node was cut off: it held up a reliable track for too long")]
     CutOff,
-}
-
-impl From<TooMuch> for PullError {
-    fn from(_: TooMuch) -> Self {
-        Self::Unsealed
-    }
 }
 
 impl PullError {

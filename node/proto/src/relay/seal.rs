@@ -16,6 +16,7 @@ use blake3::Hasher;
 use super::{
     Track,
     frame::{CHUNK_BYTES_MAX, Chunk, HEADER_BYTES},
+    pull::PullError,
     ring::{Position, Push},
 };
 
@@ -216,18 +217,14 @@ pub struct Unsealed {
     retractions: u32,
 }
 
-/// The error for more unsealed data, or more retractions, than an honest parent sends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TooMuch;
-
 impl Unsealed {
     /// Records `chunk` at `position`. The ring checks that chunks are consecutive.
     ///
     /// # Errors
-    /// [`TooMuch`]: the chunk was not recorded, and must not be forwarded.
-    pub fn push(&mut self, position: Position, chunk: &Chunk) -> Result<(), TooMuch> {
+    /// [`PullError::Unsealed`]: the chunk was not recorded, and must not be forwarded.
+    pub fn push(&mut self, position: Position, chunk: &Chunk) -> Result<(), PullError> {
         if self.bytes >= TAIL_BYTES_MAX {
-            return Err(TooMuch);
+            return Err(PullError::Unsealed);
         }
         debug_assert_eq!(chunk.count, 1, "what is sealed is read frame by frame");
         self.begin.get_or_insert(position);
@@ -257,11 +254,11 @@ impl Unsealed {
     /// Discards the chunks from position `to` on, which the parent has retracted.
     ///
     /// # Errors
-    /// [`TooMuch`] after too many retractions since the last seal.
-    pub fn retract(&mut self, to: Position) -> Result<(), TooMuch> {
+    /// [`PullError::Unsealed`] after too many retractions since the last seal.
+    pub fn retract(&mut self, to: Position) -> Result<(), PullError> {
         self.retractions += 1;
         if self.retractions > RETRACTIONS_MAX {
-            return Err(TooMuch);
+            return Err(PullError::Unsealed);
         }
         let kept = self.positions().take_while(|position| *position < to).count();
         self.chunks.truncate(kept);

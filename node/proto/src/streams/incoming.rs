@@ -78,7 +78,7 @@ impl Link {
         let Some(stream) = self.get_mut(key) else { return Ok(()) };
         let Some(rx) = stream.rx.as_mut() else { return Ok(()) };
         if stream.state != State::Open {
-            return Ok(rx.discard(piece.len())?);
+            return rx.discard(piece.len());
         }
         rx.push(seq, first, last, piece)?;
         stream.last_activity = now;

@@ -13,7 +13,7 @@ use super::{
     control::Control,
     drr::Drr,
     frame::Channel,
-    stream::{Rx, RxError, State, Stream, Tx},
+    stream::{Rx, State, Stream, Tx},
 };
 
 /// The local handle of one generation of a stream.
@@ -67,7 +67,7 @@ pub enum LinkError {
     /// The peer exceeded its credit.
     #[error("more was sent on a stream than was granted")]
     Overrun,
-    /// A message or a piece that does not follow the one before.
+    /// A message or a piece that does not follow the one before, or a piece that is short and not the last.
     #[error("a message on a stream does not follow the one before")]
     OutOfOrder,
     /// A direction was opened twice.
@@ -76,15 +76,6 @@ pub enum LinkError {
     /// The peer sends requests faster than it reads the responses.
     #[error("too many requests that were not answered yet")]
     TooManyAnswers,
-}
-
-impl From<RxError> for LinkError {
-    fn from(error: RxError) -> Self {
-        match error {
-            RxError::Overrun => Self::Overrun,
-            RxError::OutOfOrder => Self::OutOfOrder,
-        }
-    }
 }
 
 /// All streams between this node and one peer, while one connection lasts.

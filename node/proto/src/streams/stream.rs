@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Instant};
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    CloseBehavior, Message, Reliability, StreamConfig, StreamId, StreamStats, TrySendError, WINDOW_BYTES,
+    CloseBehavior, LinkError, Message, Reliability, StreamConfig, StreamId, StreamStats, TrySendError, WINDOW_BYTES,
     credit::{ReceiveWindow, SendCredit},
     frame::{CHUNK_BYTES_MAX, Channel, DATA_HEADER_BYTES, Frame, message_bytes},
 };
@@ -232,15 +232,6 @@ pub(super) struct Rx {
     grants_sent: u64,
 }
 
-/// The sender broke the protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RxError {
-    /// The sender exceeded its credit.
-    Overrun,
-    /// A message or a piece is out of sequence, or a message is not cut at every [`CHUNK_BYTES_MAX`].
-    OutOfOrder,
-}
-
 impl Rx {
     /// The receiving half, for the configuration that the sender asked for.
     pub(super) fn new(channel: Channel, config: StreamConfig) -> Self {
@@ -261,15 +252,15 @@ impl Rx {
 
     /// Adds a piece of a message. The bytes are copied, so that unread messages do not pin read buffers that other
     /// streams share.
-    pub(super) fn push(&mut self, seq: u32, first: bool, last: bool, piece: &[u8]) -> Result<(), RxError> {
+    pub(super) fn push(&mut self, seq: u32, first: bool, last: bool, piece: &[u8]) -> Result<(), LinkError> {
         let bytes = (piece.len() + DATA_HEADER_BYTES) as u64;
         if !self.window.receive(bytes) {
-            return Err(RxError::Overrun);
+            return Err(LinkError::Overrun);
         }
         self.pending_bytes += bytes;
         let number = self.expand_seq(seq, first)?;
         if !last && piece.len() != CHUNK_BYTES_MAX {
-            return Err(RxError::OutOfOrder);
+            return Err(LinkError::OutOfOrder);
         }
         let block = if self.queue.is_empty() { 0 } else { BLOCK_BYTES };
         if self.partial.capacity() - self.partial.len() < piece.len() {
@@ -286,10 +277,10 @@ impl Rx {
     }
 
     /// Accounts for a received piece of `length` bytes that is discarded.
-    pub(super) fn discard(&mut self, length: usize) -> Result<(), RxError> {
+    pub(super) fn discard(&mut self, length: usize) -> Result<(), LinkError> {
         let bytes = (length + DATA_HEADER_BYTES) as u64;
         if !self.window.receive(bytes) {
-            return Err(RxError::Overrun);
+            return Err(LinkError::Overrun);
         }
         self.window.consume(bytes);
         Ok(())
@@ -297,14 +288,14 @@ impl Rx {
 
     /// Expands `seq`, the low 32 bits of a sequence number, to the full number, and checks the order.
     #[expect(clippy::cast_possible_truncation, reason = "compared with low bits")]
-    fn expand_seq(&mut self, seq: u32, first: bool) -> Result<u64, RxError> {
+    fn expand_seq(&mut self, seq: u32, first: bool) -> Result<u64, LinkError> {
         if let Some(open) = self.partial_seq {
-            return if !first && seq == open as u32 { Ok(open) } else { Err(RxError::OutOfOrder) };
+            return if !first && seq == open as u32 { Ok(open) } else { Err(LinkError::OutOfOrder) };
         }
         let skipped = seq.wrapping_sub(self.seq as u32);
         let may_skip = self.reliability == Reliability::FireAndForget && skipped < 1 << 31;
         if !first || (skipped > 0 && !may_skip) {
-            return Err(RxError::OutOfOrder);
+            return Err(LinkError::OutOfOrder);
         }
         self.missed += u64::from(skipped);
         Ok(self.seq + u64::from(skipped))
