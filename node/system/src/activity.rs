@@ -37,8 +37,7 @@ impl Activity {
     /// The time of the last arrival, and the number of arrivals since the previous call. `None` if there were none.
     pub fn take(&self) -> Option<(Instant, u32)> {
         let times = self.times.swap(0, Ordering::Acquire);
-        let last = Duration::from_micros(self.last.load(Ordering::Relaxed));
-        (times > 0).then(|| (self.base + last, times))
+        (times > 0).then(|| (self.last(), times))
     }
 }
 

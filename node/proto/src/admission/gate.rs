@@ -19,7 +19,7 @@ const HOSTS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub struct Gate {
     /// The time at which each host's last failure is forgotten.
-    until: BTreeMap<[u8; 8], Instant>,
+    pub(super) until: BTreeMap<[u8; 8], Instant>,
 }
 
 impl Gate {
@@ -54,18 +54,6 @@ impl Gate {
                 None => drop(self.until.remove(&network)),
             }
         }
-    }
-
-    /// The number of hosts tracked.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.until.len()
-    }
-
-    /// Whether no host is tracked.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.until.is_empty()
     }
 }
 

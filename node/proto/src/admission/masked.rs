@@ -11,9 +11,11 @@ const UNMASKED_LENGTH_MAX: usize = 12;
 #[must_use]
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let first = |text: &str| [key::PREFIX, invite::PREFIX].iter().filter_map(|prefix| text.find(*prefix)).min();
-    let Some(mut at) = first(text) else { return text.into() };
+    if first(text).is_none() {
+        return text.into();
+    }
     let (mut shown, mut rest) = (String::with_capacity(text.len()), text);
-    loop {
+    while let Some(at) = first(rest) {
         let (before, found) = rest.split_at(at);
         let end = found.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(found.len());
         let secret = end > UNMASKED_LENGTH_MAX;
@@ -23,9 +25,6 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
             shown.push_str(&format!("… ({end} characters)"));
         }
         rest = &found[end..];
-        match first(rest) {
-            Some(next) => at = next,
-            None => return (shown + rest).into(),
-        }
     }
+    (shown + rest).into()
 }

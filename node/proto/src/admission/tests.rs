@@ -273,7 +273,7 @@ fn the_gate_remembers_a_bounded_number_of_hosts() {
     for host in 0..20_000u32 {
         gate.failed(now, IpAddr::from(host.to_be_bytes()));
     }
-    assert_eq!(gate.len(), 4096);
+    assert_eq!(gate.until.len(), 4096);
     gate.failed(now + Duration::from_secs(1), IpAddr::from([1, 2, 3, 4]));
-    assert_eq!(gate.len(), 1, "what was forgotten makes room");
+    assert_eq!(gate.until.len(), 1, "what was forgotten makes room");
 }

@@ -79,19 +79,17 @@ pub(super) struct Pace {
 impl Pace {
     /// A pacer that starts without a limit.
     pub(super) const fn new(now: Instant) -> Self {
-        let (rate, last_live_at, ineffective_since) = (None, None, None);
-        let window = (now, 0);
         Self {
             reaction: OF_PACKAGES,
-            rate,
+            rate: None,
             ceiling: f64::INFINITY,
             measured: 0.0,
-            window,
+            window: (now, 0),
             due: now,
-            last_live_at,
+            last_live_at: None,
             cut: now,
             grown: now,
-            ineffective_since,
+            ineffective_since: None,
             cuts_suspended_until: now,
         }
     }

@@ -106,21 +106,14 @@ impl Lending {
     }
 
     /// As [`Lending::fill`], with the store's answer.
-    pub fn fill_from_store(&mut self, track: &Track, objects: StoredObjects, mut send: impl FnMut(Frame)) -> bool {
+    pub fn fill_from_store(&mut self, track: &Track, objects: StoredObjects, send: impl FnMut(Frame)) -> bool {
         // The ring may still have objects whose file is gone.
         if let Some(held) = track.first_held(self.next).filter(|held| *held < objects.first) {
             self.next = held;
             return true;
         }
         self.next = objects.end;
-        for chunk in objects.chunks {
-            self.bytes += chunk.wire.len();
-            send(Frame::Chunk(chunk));
-        }
-        if self.bytes >= SLICE_BYTES {
-            send(Frame::End(self.next));
-        }
-        self.bytes < SLICE_BYTES
+        self.send(objects.chunks, send)
     }
 
     /// Passes the next frames to `send`, about `budget_bytes` of them. Returns whether more follow.
@@ -131,6 +124,11 @@ impl Lending {
             return false;
         };
         self.next = last.end();
+        self.send(chunks, send)
+    }
+
+    /// Sends `chunks`, and ends the fetch if its slice is complete. Returns whether more follow.
+    fn send(&mut self, chunks: Vec<Chunk>, mut send: impl FnMut(Frame)) -> bool {
         for chunk in chunks {
             self.bytes += chunk.wire.len();
             send(Frame::Chunk(chunk));

@@ -69,13 +69,8 @@ impl Keep {
     /// Keeps each object for `time`.
     #[must_use]
     pub fn for_time(time: Duration) -> Self {
-        Self {
-            time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
-            bytes: None,
-            is_stored: false,
-            is_served: false,
-            repeats: None,
-        }
+        let time_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        Self { time_ms, bytes: None, ..Self::for_bytes(0) }
     }
 
     /// Keeps the newest objects whose payloads add up to `bytes`.

@@ -88,8 +88,10 @@ impl Ring {
     /// The time between the arrivals of the reader's next entry and of the newest one.
     #[must_use]
     pub fn lags(&self, cursor: &Cursor) -> Duration {
-        let newest = self.entries.back().map(|entry| entry.at);
-        let lag = newest.zip(self.waits_since(cursor)).map(|(newest, next)| newest.saturating_duration_since(next));
+        let lag = self
+            .last_arrival()
+            .zip(self.waits_since(cursor))
+            .map(|(newest, next)| newest.saturating_duration_since(next));
         lag.unwrap_or_default()
     }
 

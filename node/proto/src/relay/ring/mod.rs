@@ -203,16 +203,6 @@ impl Ring {
     /// An empty ring whose first object is to be `from`.
     #[must_use]
     pub const fn new(config: RingConfig, from: u64) -> Self {
-        Self::with_seals(config, from, None)
-    }
-
-    /// As [`Ring::new`], for a signed track.
-    #[must_use]
-    pub const fn new_signed(config: RingConfig, from: u64) -> Self {
-        Self::with_seals(config, from, Some(Seals::new(Position { id: from, chunk: 0 })))
-    }
-
-    const fn with_seals(config: RingConfig, from: u64, seals: Option<Seals>) -> Self {
         Self {
             config,
             entries: VecDeque::new(),
@@ -226,8 +216,14 @@ impl Ring {
             keep_from: u64::MAX,
             start: u64::MAX,
             share: config.bytes_max,
-            seals,
+            seals: None,
         }
+    }
+
+    /// As [`Ring::new`], for a signed track.
+    #[must_use]
+    pub fn new_signed(config: RingConfig, from: u64) -> Self {
+        Self { seals: Some(Seals::new(Position { id: from, chunk: 0 })), ..Self::new(config, from) }
     }
 
     /// The position of the next chunk.

@@ -41,11 +41,6 @@ impl Ring {
         self.bytes.saturating_sub(self.objects * HEADER_BYTES)
     }
 
-    /// The arrival time of the newest object.
-    pub(in crate::relay) fn newest_arrival(&self) -> Option<Instant> {
-        self.entries.back().map(|entry| entry.at)
-    }
-
     /// Whether the oldest entry, `front`, is beyond the retention.
     pub(super) fn is_surplus(&self, now: Instant, front: &Entry) -> bool {
         let (bytes, objects) = front.content.size();

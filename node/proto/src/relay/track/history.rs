@@ -69,7 +69,7 @@ impl Track {
 
     /// Whether the publication is kept, and its newest object has not expired. Newer publications have `newer_bytes` of payload.
     pub(crate) fn is_still_kept(&self, now: Instant, newer_bytes: usize) -> bool {
-        match (self.keep(), self.ring.newest_arrival()) {
+        match (self.keep(), self.ring.last_arrival()) {
             (Some(keep), Some(newest)) => !keep.has_expired(now.saturating_duration_since(newest), newer_bytes),
             _ => false,
         }
@@ -87,7 +87,7 @@ impl Track {
 
     /// Shrinks the ring of an earlier publication to `room` bytes of memory. Returns whether the ring is still worth keeping.
     pub(crate) fn trim(&mut self, now: Instant, room: usize, newer_bytes: usize) -> bool {
-        if self.ring.newest_arrival().is_none() {
+        if self.ring.last_arrival().is_none() {
             return false;
         }
         // Video from a former publication is of no use to any viewer.

@@ -34,7 +34,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    File::open(folder(path))?.sync_all()
+    File::open(folder_of(path))?.sync_all()
 }
 
 /// Opens a file for reading, with a lock that lasts while any process has this handle or has inherited it. Fails with
@@ -47,10 +47,11 @@ pub fn open_locked(path: &Path) -> io::Result<File> {
 
 /// Whether files can be created and replaced in the folder that contains `path`.
 pub fn can_replace(path: &Path) -> bool {
-    access(folder(path), Access::WRITE_OK).is_ok()
+    access(folder_of(path), Access::WRITE_OK).is_ok()
 }
 
-fn folder(path: &Path) -> &Path {
+/// The folder that contains `path`; `.` for a bare name.
+pub(super) fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

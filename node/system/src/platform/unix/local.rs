@@ -29,6 +29,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use super::files::folder_of;
 use crate::{
     logging,
     platform::{SocketError, check_length},
@@ -267,13 +268,6 @@ impl Bound {
         fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed)?;
         let listener = socket.listen(BACKLOG).map_err(failed)?;
         Ok(Self { listener, file })
-    }
-}
-
-fn folder_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(folder) if folder != Path::new("") => folder,
-        _ => Path::new("."),
     }
 }
 
