@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::{PeerId, TrackName, sort};
 use banyan_tree::Right;
 
-use super::{Gauge, LASTING, Pace};
+use super::{Gauge, Pace, REPORT_AFTER};
 use crate::{
     mesh::{Answers, Mesh, inspect},
     views::{
@@ -19,7 +19,7 @@ use crate::{
 
 /// A member of the tree, as the asker's table shows it.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct Member {
     pub(super) name: PeerName,
     pub(super) parent: Option<PeerId>,
 }
@@ -27,7 +27,7 @@ pub(super) struct Place {
 /// The lag of all members of a publication, from the `answers` to its [inquiry](crate::mesh::Inquiry::Lag).
 #[must_use]
 pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) -> Lag {
-    let place = |peer: &PeerId, parent: Option<PeerId>| Place { name: inspect::name(mesh, peer), parent };
+    let place = |peer: &PeerId, parent: Option<PeerId>| Member { name: inspect::name(mesh, peer), parent };
     let mut places = BTreeMap::new();
     // Rows may omit the track, so a peer that has sent a gauge counts as a member too.
     for (peer, statement) in &answers.statements {
@@ -47,7 +47,7 @@ pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) 
 }
 
 /// As [`judge_lag`], without the publication's name.
-pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, answers: &Answers) -> Lag {
+pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Member>, answers: &Answers) -> Lag {
     let gauge_of = |peer: &PeerId| Some((*peer, answers.statements.get(peer)?.gauge.as_deref()?.clone()));
     let gauges: BTreeMap<PeerId, Gauge> = places.keys().filter_map(gauge_of).collect();
     let head = match origin.and_then(|origin| gauges.get(&origin)) {
@@ -62,17 +62,17 @@ pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, an
         let oldest = claims.entry(*child).or_insert(*id);
         *oldest = (*oldest).min(*id);
     }
-    let evidence = Evidence { places, answers, gauges: &gauges, head: &head, claims };
-    let mut verdicts = places.iter().map(|(peer, place)| (*peer, evidence.verdict(peer, place))).collect();
-    evidence.clear_secondary_lag(&mut verdicts);
+    let findings = Findings { places, answers, gauges: &gauges, head: &head, claims };
+    let mut verdicts = places.iter().map(|(peer, place)| (*peer, findings.verdict(peer, place))).collect();
+    findings.clear_secondary_lag(&mut verdicts);
     let mut members: Vec<MemberLag> = verdicts.into_values().collect();
     sort::by(&mut members, |a, b| (&a.label, &a.peer_id).cmp(&(&b.label, &b.peer_id)));
     Lag { is_reliable: head.stable.is_some(), publisher_waits: head.publisher_waits, members, ..Lag::default() }
 }
 
 /// The data that an inquiry has collected.
-struct Evidence<'a> {
-    places: &'a BTreeMap<PeerId, Place>,
+struct Findings<'a> {
+    places: &'a BTreeMap<PeerId, Member>,
     answers: &'a Answers,
     gauges: &'a BTreeMap<PeerId, Gauge>,
     /// The gauge that lag is measured against: the origin's, or else that of the member that has received most.
@@ -81,9 +81,9 @@ struct Evidence<'a> {
     claims: BTreeMap<PeerId, u64>,
 }
 
-impl Evidence<'_> {
+impl Findings<'_> {
     /// The lag of one member. Without a gauge it follows from the member's claim, which stands for its whole subtree.
-    fn verdict(&self, peer: &PeerId, place: &Place) -> MemberLag {
+    fn verdict(&self, peer: &PeerId, place: &Member) -> MemberLag {
         let mut member = MemberLag::unknown(place.name.clone());
         if let Some(gauge) = self.gauges.get(peer) {
             self.judge_gauge(&mut member, gauge);
@@ -93,7 +93,7 @@ impl Evidence<'_> {
             member.set_state(LagState::Silent, "the node does not answer");
         }
         let Some(&position) = self.claims.get(peer) else { return member };
-        let is_lasting = self.set_distance(&mut member, position, Duration::ZERO) >= LASTING;
+        let is_lasting = self.set_distance(&mut member, position, Duration::ZERO) >= REPORT_AFTER;
         if member.state == LagState::Silent {
             member.holds_up = is_lasting && self.is_waited_for(position);
         } else if is_lasting {
@@ -109,7 +109,7 @@ impl Evidence<'_> {
         let estimate = if gauge.consumed < gauge.received { gauge.backlog_age } else { gauge.silence };
         self.set_distance(member, gauge.consumed, estimate);
         member.behind_objects = member.behind_objects.map(|objects| objects.saturating_add(gauge.earlier));
-        let is_overdue = self.head.timeline.age_of(gauge.received, self.head.received, gauge.silence) >= LASTING;
+        let is_overdue = self.head.timeline.age_of(gauge.received, self.head.received, gauge.silence) >= REPORT_AFTER;
         let is_bottleneck = self.is_bottleneck(gauge);
         // On a reliable track a loss lies in the past, so report it only if the member does not block the track now.
         if gauge.missed > 0 && (gauge.stable.is_none() || gauge.pace == Pace::KeepsUp && !is_overdue) {
@@ -117,10 +117,10 @@ impl Evidence<'_> {
         } else if gauge.pace == Pace::Stalled {
             member.set_state(LagState::Stalled, &subscribers(gauge, "has stopped reading", "have stopped reading"));
             member.holds_up = is_bottleneck;
-        } else if is_bottleneck || gauge.pace >= Pace::Busy && gauge.backlog_age >= LASTING {
+        } else if is_bottleneck || gauge.pace >= Pace::Busy && gauge.backlog_age >= REPORT_AFTER {
             member.set_state(LagState::Slow, &subscribers(gauge, "reads too slowly", "read too slowly"));
             member.holds_up = is_bottleneck;
-        } else if is_overdue && gauge.silence >= LASTING {
+        } else if is_overdue && gauge.silence >= REPORT_AFTER {
             member.set_state(LagState::Starved, "nothing arrives at the node");
             member.holds_up = self.is_waited_for(gauge.received);
         } else if is_overdue {
@@ -180,17 +180,17 @@ impl Evidence<'_> {
             verdicts.iter().filter(|(_, it)| states.contains(&it.state)).map(|(peer, _)| *peer).collect()
         };
         let unread = with(&[LagState::Slow, LagState::Stalled]);
-        let unfed = with(&[LagState::Starved, LagState::Late, LagState::Silent]);
+        let starved = with(&[LagState::Starved, LagState::Late, LagState::Silent]);
         let above_unread = self.ancestors(&unread);
-        let above_unfed = self.ancestors(&unfed);
+        let above_starved = self.ancestors(&starved);
         for (peer, member) in verdicts {
             let parent = self.places.get(peer).and_then(|place| place.parent);
             match member.state {
-                LagState::Starved if parent.is_some_and(|parent| unfed.contains(&parent)) => member.holds_up = false,
+                LagState::Starved if parent.is_some_and(|parent| starved.contains(&parent)) => member.holds_up = false,
                 LagState::Silent if above_unread.contains(peer) => member.holds_up = false,
                 LagState::Late
                     if !self.gauges.contains_key(peer)
-                        && (above_unread.contains(peer) || above_unfed.contains(peer)) =>
+                        && (above_unread.contains(peer) || above_starved.contains(peer)) =>
                 {
                     *member = MemberLag::unknown(self.places[peer].name.clone());
                 }

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::sort;
 
-use super::{CLAIMS_MAX, Gauge, LASTING, Pace, Timeline};
+use super::{CLAIMS_MAX, Gauge, Pace, REPORT_AFTER, Timeline};
 use crate::relay::{
     Epochs, Mode, Track,
     epochs::Line,
@@ -85,10 +85,10 @@ impl LagMeter {
         }
         let Some(since) = self.behind_since.get(&subscriber.reader) else { return Pace::KeepsUp };
         let is_behind = subscriber.consumed < track.ring().verified().id;
-        if !subscriber.has_claim || !is_behind || now.saturating_duration_since(*since) < LASTING {
+        if !subscriber.has_claim || !is_behind || now.saturating_duration_since(*since) < REPORT_AFTER {
             return Pace::KeepsUp;
         }
-        if now.saturating_duration_since(subscriber.progress_at) >= LASTING {
+        if now.saturating_duration_since(subscriber.progress_at) >= REPORT_AFTER {
             return Pace::Stalled;
         }
         // By Little's law, the subscriber's rate is its backlog divided by the backlog's age.

@@ -23,14 +23,14 @@ use timeline::Timeline;
 
 /// A backlog or a silence is reported once it has lasted this long. The wait for a lost child, and the repair after it, are
 /// shorter.
-pub(crate) const LASTING: Duration = Duration::from_secs(3);
+pub(crate) const REPORT_AFTER: Duration = Duration::from_secs(3);
 /// Maximum number of children's claims in a gauge.
 const CLAIMS_MAX: usize = 5;
 
 /// How a subscriber copes with the objects at its node, from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Pace {
-    /// The subscriber has had nothing left to read at some time within [`LASTING`].
+    /// The subscriber has had nothing left to read at some time within [`REPORT_AFTER`].
     #[default]
     KeepsUp,
     /// The subscriber was cut off from a reliable track.
@@ -40,7 +40,7 @@ enum Pace {
     Busy,
     /// The subscriber never runs out of objects, and reads more slowly than that.
     Slow,
-    /// The subscriber has consumed nothing for [`LASTING`], although objects wait.
+    /// The subscriber has consumed nothing for [`REPORT_AFTER`], although objects wait.
     Stalled,
 }
 

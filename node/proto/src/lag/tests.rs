@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::{
     CLAIMS_MAX, Gauge, Pace,
-    judge::{Place, judge},
+    judge::{Member, judge},
     meter::LagMeter,
     timeline::Timeline,
     watch::{HoldupWatch, Reminders},
@@ -167,10 +167,10 @@ impl Tree {
         answers.then(|| sent(gauge))
     }
 
-    fn places(&self) -> BTreeMap<PeerId, Place> {
+    fn places(&self) -> BTreeMap<PeerId, Member> {
         let place = |(index, node): (usize, &Node)| {
             let parent = node.parent.map(|(parent, _)| peer(parent));
-            (peer(index), Place { name: name(index), parent })
+            (peer(index), Member { name: name(index), parent })
         };
         self.nodes.iter().enumerate().map(place).collect()
     }
@@ -395,7 +395,7 @@ proptest! {
         let mut places = BTreeMap::new();
         let mut answers = Answers::default();
         for (node, (parent, figures)) in nodes.into_iter().enumerate() {
-            places.insert(peer(node), Place { name: name(node), parent: Some(peer(parent)) });
+            places.insert(peer(node), Member { name: name(node), parent: Some(peer(parent)) });
             answers.statements.insert(peer(node), sent(gauge_of(figures)));
         }
         prop_assert_eq!(judge(Some(peer(0)), &places, &answers).members.len(), places.len());

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::LASTING;
+use super::REPORT_AFTER;
 use crate::{
     relay::{Mode, Track},
     views::lag::{Lag, MemberLag},
@@ -84,7 +84,7 @@ impl HoldupWatch {
 
     /// Whether to start an inquiry now, in a mesh of `peers` nodes. If so, [`HoldupWatch::handle_result`] must follow.
     pub fn poll_inquiry(&mut self, now: Instant, peers: usize) -> bool {
-        let has_lasted = self.waits_since.is_some_and(|since| now.saturating_duration_since(since) >= LASTING);
+        let has_lasted = self.waits_since.is_some_and(|since| now.saturating_duration_since(since) >= REPORT_AFTER);
         let shortest = PAUSE_MIN.max(PAUSE_PER_PEER.saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX)));
         let pause = shortest.saturating_mul(self.pause_factor);
         let is_pausing = self.answered_at.is_some_and(|at| now.saturating_duration_since(at) < pause);

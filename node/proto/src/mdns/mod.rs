@@ -32,9 +32,9 @@ const SERVICE: &str = "_p2p._udp.local";
 /// TTL of this node's records on a network with few instances, in seconds. Records are refreshed at 80 % of their TTL. So
 /// after two networks are joined, their nodes find each other within this time.
 const TTL_FEW_S: u32 = 60;
-/// TTL of this node's records on a network with at least [`CROWD_INSTANCES`] instances, in seconds (RFC 6762, 10).
-const TTL_CROWD_S: u32 = 120;
-const CROWD_INSTANCES: usize = 16;
+/// TTL of this node's records on a network with at least [`MANY_INSTANCES`] instances, in seconds (RFC 6762, 10).
+const TTL_MANY_S: u32 = 120;
+const MANY_INSTANCES: usize = 16;
 
 /// The contents of this node's records. List the best entries first: those that do not fit one packet are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Mdns {
             (true, true) => {
                 self.responder.on_response(&message);
                 self.browser.on_response(now, from.ip(), &message, &mut self.outputs);
-                self.responder.ttl_s = if self.browser.instances() < CROWD_INSTANCES { TTL_FEW_S } else { TTL_CROWD_S };
+                self.responder.ttl_s = if self.browser.instances() < MANY_INSTANCES { TTL_FEW_S } else { TTL_MANY_S };
             }
             // RFC 6762, 6: responses from other ports must be ignored.
             (true, false) => {}

@@ -156,11 +156,11 @@ fn a_crowd_costs_few_packets_per_node_and_ttl() {
     }
     lan.run(SECOND * 2);
     assert_eq!(lan.sent.len(), 2 * HOSTS, "two announcements each");
-    lan.run(SECOND * 2 * TTL_CROWD_S);
+    lan.run(SECOND * 2 * TTL_MANY_S);
     assert!(lan.all_know_all());
     lan.sent.clear();
     let ttls = 4;
-    lan.run(SECOND * ttls * TTL_CROWD_S);
+    lan.run(SECOND * ttls * TTL_MANY_S);
     assert!(lan.sent.len() < 2 * ttls as usize * HOSTS, "{} packets", lan.sent.len());
     assert!(lan.hosts.iter().all(|host| host.mdns.browser.instances() == HOSTS), "no record expires");
 }

@@ -26,7 +26,7 @@ pub struct Feed {
     /// Whether `Frame::End` or `Frame::CutOff` has been sent.
     ended: bool,
     /// Whether the child was told that the publication is suspended (*rests*).
-    told_rest: bool,
+    sent_suspension: bool,
 }
 
 /// The result of [`Feed::fill`].
@@ -59,7 +59,7 @@ impl Feed {
             }
             _ => Vec::new(),
         };
-        Self { reader, start, header, sent_stable: 0, sent_start: None, ended: false, told_rest: false }
+        Self { reader, start, header, sent_stable: 0, sent_start: None, ended: false, sent_suspension: false }
     }
 
     /// Opens a reader at the start that the child's `opening` requests.
@@ -96,7 +96,7 @@ impl Feed {
             self.ended |= matches!(read, Read::Ended | Read::CutOff);
             match read {
                 Read::Frame(frame) => {
-                    self.told_rest = false;
+                    self.sent_suspension = false;
                     bytes += frame.wire_bytes();
                     send(frame);
                     continue;
@@ -110,8 +110,8 @@ impl Feed {
                     send(Frame::End(end));
                 }
                 Read::CutOff if !ended => send(Frame::CutOff),
-                Read::Wait if track.is_resting() && !self.told_rest && !self.is_behind(track) => {
-                    self.told_rest = true;
+                Read::Wait if track.is_resting() && !self.sent_suspension && !self.is_behind(track) => {
+                    self.sent_suspension = true;
                     send(Frame::Pause(track.newest()));
                 }
                 Read::Ended | Read::CutOff | Read::Wait => {}
@@ -133,7 +133,7 @@ impl Feed {
     }
 
     fn send_start_point(&mut self, track: &Track, send: &mut impl FnMut(Frame)) {
-        if let Some(start) = track.start_to_tell(self.reader, self.sent_start) {
+        if let Some(start) = track.start_to_announce(self.reader, self.sent_start) {
             self.sent_start = Some(start.id);
             send(Frame::Mark(start));
         }

@@ -27,8 +27,8 @@ impl Channel {
     /// The channel for generation `life` of `index`, which is below [`STREAMS_MAX`]. The generation wraps around long
     /// after both ends have forgotten its previous use.
     #[expect(clippy::cast_possible_truncation, reason = "only the low bits fit")]
-    pub(super) fn new(index: u16, life: u64) -> Self {
-        Self(((life as u32) << INDEX_BITS) | u32::from(index))
+    pub(super) fn new(index: u16, generation: u64) -> Self {
+        Self(((generation as u32) << INDEX_BITS) | u32::from(index))
     }
 
     /// The stream's index, below [`STREAMS_MAX`].

@@ -21,7 +21,7 @@ use super::{
 pub struct Key {
     pub(super) index: u16,
     /// The generation, which is incremented each time the index is reused.
-    pub(super) life: u64,
+    pub(super) generation: u64,
 }
 
 impl Key {
@@ -32,7 +32,7 @@ impl Key {
     }
 
     pub(super) fn channel(self) -> Channel {
-        Channel::new(self.index, self.life)
+        Channel::new(self.index, self.generation)
     }
 }
 
@@ -113,7 +113,7 @@ pub struct Link {
 
 #[derive(Debug, Default)]
 pub(super) struct Slot {
-    life: u64,
+    generation: u64,
     pub(super) stream: Option<Box<Stream>>,
 }
 
@@ -392,7 +392,7 @@ impl Link {
     // --- Streams -----------------------------------------------------------------------------
 
     pub(super) fn get(&self, key: Key) -> Option<&Stream> {
-        let slot = self.slots.get(key.index()).filter(|slot| slot.life == key.life)?;
+        let slot = self.slots.get(key.index()).filter(|slot| slot.generation == key.generation)?;
         slot.stream.as_deref()
     }
 
@@ -403,7 +403,7 @@ impl Link {
     /// The key of the current stream at `index`.
     pub(super) fn key_at(&self, index: usize) -> Option<Key> {
         let slot = self.slots.get(index).filter(|slot| slot.stream.is_some())?;
-        Some(Key { index: u16::try_from(index).ok()?, life: slot.life })
+        Some(Key { index: u16::try_from(index).ok()?, generation: slot.generation })
     }
 
     /// The keys of all streams.
@@ -421,9 +421,9 @@ impl Link {
             None => return None,
         };
         let slot = &mut self.slots[usize::from(index)];
-        slot.life += 1;
+        slot.generation += 1;
         slot.stream = Some(Box::new(Stream::new(now, id, config)));
-        let key = Key { index, life: slot.life };
+        let key = Key { index, generation: slot.generation };
         self.ids.insert(id, key);
         self.next_sweep.get_or_insert(now + IDLE_TIMEOUT);
         Some(key)
@@ -442,7 +442,9 @@ impl Link {
     /// Removes the stream `key` and frees its index.
     pub(super) fn remove(&mut self, key: Key) {
         self.release(key);
-        let Some(slot) = self.slots.get_mut(key.index()).filter(|slot| slot.life == key.life) else { return };
+        let Some(slot) = self.slots.get_mut(key.index()).filter(|slot| slot.generation == key.generation) else {
+            return;
+        };
         let Some(stream) = slot.stream.take() else { return };
         self.free.push_back(key.index);
         self.incoming.retain(|incoming| *incoming != key);
@@ -452,6 +454,6 @@ impl Link {
 }
 
 fn find(slots: &mut [Slot], key: Key) -> Option<&mut Stream> {
-    let slot = slots.get_mut(key.index()).filter(|slot| slot.life == key.life)?;
+    let slot = slots.get_mut(key.index()).filter(|slot| slot.generation == key.generation)?;
     slot.stream.as_deref_mut()
 }

@@ -26,7 +26,7 @@ use super::{
 };
 
 /// Maximum number of epochs queued for a slow subscriber. Each keeps its ring in memory.
-const LINES_MAX: usize = 4;
+const QUEUED_EPOCHS_MAX: usize = 4;
 
 /// A publication younger than this is pulled from its beginning, and its objects are kept for members that are still
 /// joining. So a node that finds its parent late still gets the first object.
@@ -273,7 +273,7 @@ impl<L: Line> Epochs<L> {
         for (id, start) in starts.collect::<Vec<_>>() {
             let Some(place) = self.places.get_mut(&id) else { continue };
             // If the queue of epochs is full, evict the second entry: the first is being read.
-            if place.lines.len() == LINES_MAX
+            if place.lines.len() == QUEUED_EPOCHS_MAX
                 && let Some((skipped, reader)) = place.lines.remove(1)
             {
                 skipped.close(now, reader);

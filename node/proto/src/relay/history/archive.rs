@@ -23,7 +23,7 @@ use crate::relay::{
 };
 
 /// The memory that an empty ring and its state take, roughly.
-const LINE_BYTES: usize = 2 * 1024;
+const EMPTY_RING_BYTES: usize = 2 * 1024;
 
 /// The reason why a durable subscriber waits, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +62,7 @@ struct Known<L> {
     began: Option<Instant>,
     /// The uncertainty of `began`: how much earlier it may have been. A member's answer ages in transit, by seconds if either
     /// node was frozen.
-    doubt: Duration,
+    uncertainty: Duration,
     /// Whether a member has said that it holds objects of the publication.
     is_offered: bool,
     /// See [`Keep::repeats`](super::Keep::repeats), if a member has reported it.
@@ -76,7 +76,7 @@ struct Known<L> {
 impl<L> Known<L> {
     /// Whether this publication has begun before `other`. Where the times leave that open, the epochs decide.
     fn precedes(&self, other: &Self) -> bool {
-        let earliest = |known: &Self| known.began?.checked_sub(known.doubt);
+        let earliest = |known: &Self| known.began?.checked_sub(known.uncertainty);
         if self.began < earliest(other) {
             true
         } else if other.began < earliest(self) {
@@ -130,14 +130,21 @@ impl<L: Line> Archive<L> {
     }
 
     /// Adds a publication at one of the indexes `first..=last`, chosen by the time of its beginning. Returns the index.
-    fn insert(&mut self, epoch: u64, began: Option<Instant>, doubt: Duration, first: usize, last: usize) -> usize {
+    fn insert(
+        &mut self,
+        epoch: u64,
+        began: Option<Instant>,
+        uncertainty: Duration,
+        first: usize,
+        last: usize,
+    ) -> usize {
         let serial = self.heard;
         self.heard += 1;
         let new = Known {
             epoch,
             serial,
             began,
-            doubt,
+            uncertainty,
             is_offered: false,
             repeats: None,
             extent: Extent::default(),
@@ -168,13 +175,13 @@ impl<L: Line> Archive<L> {
     /// Adds the publications that a member knows of, in that member's order. `asked` is the time of the request. The length of
     /// the publication `running` is not taken from the member, since it arrives through the tree.
     pub(crate) fn learn(&mut self, now: Instant, asked: Instant, holdings: &Holdings, running: Option<u64>) {
-        let doubt = now.saturating_duration_since(asked);
+        let uncertainty = now.saturating_duration_since(asked);
         let mut first = 0;
         for (count, held) in holdings.0.iter().enumerate().rev() {
             let index = self.index_of(held.epoch).unwrap_or_else(|| {
                 let newer = holdings.0[..count].iter().rev().find_map(|newer| self.index_of(newer.epoch));
                 let last = newer.unwrap_or(self.publications.len()).max(first);
-                self.insert(held.epoch, now.checked_sub(Duration::from_millis(held.age_ms)), doubt, first, last)
+                self.insert(held.epoch, now.checked_sub(Duration::from_millis(held.age_ms)), uncertainty, first, last)
             });
             self.publications[index].is_offered |= !held.spans.is_empty();
             if let Some(repeats) = held.keep.and_then(|keep| keep.repeats()) {
@@ -231,14 +238,14 @@ impl<L: Line> Archive<L> {
     }
 
     /// The publications before `epoch` that may have objects, and are not among the first `heard` that this node has heard of.
-    pub(super) fn news_before(&self, epoch: u64, heard: u64) -> impl Iterator<Item = u64> {
+    pub(super) fn new_before(&self, epoch: u64, heard: u64) -> impl Iterator<Item = u64> {
         let before = self.publications[..self.index_of(epoch).unwrap_or(0)].iter();
         let news = before.filter(move |known| known.serial >= heard);
         news.filter(|known| known.extent.next > 0 || known.extent.ending.is_none()).map(|known| known.epoch)
     }
 
     /// Whether rows name an epoch between `earlier` and `later`, that no reachable member has reported.
-    pub(super) fn has_stranger_between(&self, earlier: u64, later: u64) -> bool {
+    pub(super) fn has_unreported_between(&self, earlier: u64, later: u64) -> bool {
         self.in_rows.iter().any(|epoch| self.is_stranger_between(*epoch, earlier, later))
     }
 
@@ -321,7 +328,7 @@ impl<L: Line> Archive<L> {
             });
             if stays {
                 let (memory, bytes) = line.with(size);
-                self.memory += memory + LINE_BYTES;
+                self.memory += memory + EMPTY_RING_BYTES;
                 newer_bytes += bytes;
             } else {
                 past.line = None;

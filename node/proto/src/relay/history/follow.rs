@@ -67,7 +67,7 @@ pub struct Follow<L> {
     joined: Instant,
     /// When the subscriber first subscribed, possibly at an earlier run of the node; `None` if an `Instant` cannot reach that far
     /// back.
-    came: Option<Instant>,
+    subscribed_at: Option<Instant>,
     first: First,
     /// The next object to deliver.
     next: Position,
@@ -108,7 +108,7 @@ impl<L: Line> Follow<L> {
         Self {
             place,
             joined: now,
-            came: now.checked_sub(Duration::from_millis(waited_ms)),
+            subscribed_at: now.checked_sub(Duration::from_millis(waited_ms)),
             first,
             next,
             announced: None,
@@ -229,9 +229,10 @@ impl<L: Line> Follow<L> {
             self.anchor = self.next.epoch;
         }
         let heard = std::mem::replace(&mut self.heard, archive.heard);
-        let mut news = archive.news_before(self.next.epoch, heard);
+        let mut news = archive.new_before(self.next.epoch, heard);
         !self.wants_oldest
-            && news.any(|epoch| archive.precedes(self.anchor, epoch) || archive.has_begun_since(epoch, self.came))
+            && news
+                .any(|epoch| archive.precedes(self.anchor, epoch) || archive.has_begun_since(epoch, self.subscribed_at))
     }
 
     /// Finds the first position of a durable subscriber that started without one.
@@ -259,7 +260,8 @@ impl<L: Line> Follow<L> {
     /// Whether the subscriber's first reader waits at the beginning of a publication that has begun since the subscriber came.
     fn is_at_new_beginning(&self, epochs: &Epochs<L>) -> bool {
         let Some((line, reader)) = epochs.current(self.place) else { return false };
-        epochs.archive.has_begun_since(line.epoch(), self.came) && line.with(|track| track.reader_id(*reader)) == 0
+        epochs.archive.has_begun_since(line.epoch(), self.subscribed_at)
+            && line.with(|track| track.reader_id(*reader)) == 0
     }
 
     fn read(&mut self, now: Instant, epochs: &Epochs<L>, line: &L, reader: ReaderId, id: u64) -> Step {
@@ -391,7 +393,7 @@ impl<L: Line> Follow<L> {
         }
         epochs.archive.remove_waiter(self.place);
         // A publication that began after the subscription is delivered from its beginning.
-        if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.came) {
+        if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.subscribed_at) {
             self.wants_oldest = false;
         }
         let is_after_publication = !at.is_before_all() && !self.wants_oldest;
@@ -400,7 +402,7 @@ impl<L: Line> Follow<L> {
         }
         self.next = next;
         let skips_beginning = next.id > 0 && self.left_at(next.epoch).is_none();
-        if is_after_publication && (skips_beginning || epochs.archive.has_stranger_between(at.epoch, next.epoch)) {
+        if is_after_publication && (skips_beginning || epochs.archive.has_unreported_between(at.epoch, next.epoch)) {
             return Step::Give(Followed::PassedOver);
         }
         Step::Again
@@ -434,7 +436,7 @@ impl<L: Line> Follow<L> {
 
     fn may_be_first(&self, epochs: &Epochs<L>, epoch: u64) -> bool {
         let is_held = epochs.stored(epoch).is_some() || epochs.archive.is_offered(epoch);
-        epochs.archive.has_begun_since(epoch, self.came) || self.first == First::Held && is_held
+        epochs.archive.has_begun_since(epoch, self.subscribed_at) || self.first == First::Held && is_held
     }
 
     /// The position at which this subscriber has left the publication `epoch`.

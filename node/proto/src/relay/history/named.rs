@@ -21,7 +21,7 @@ use crate::relay::Track;
 const OF_TRACK_MAX: usize = 64;
 const NAMES_MAX: usize = 8192;
 /// How long a subscriber without progress may block those that make progress. A reliable track waits as long for any reader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The named subscribers of a node's publications. The text has a line `TRACK NAME POSITION [DIGEST]` for each.
 #[derive(Debug, Default)]
@@ -241,7 +241,7 @@ impl NamedSubscribers {
     #[must_use]
     pub fn needed(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<u64> {
         let all = self.reached(now, track, epoch);
-        match all.iter().filter(|reached| reached.idle < PATIENCE).map(|reached| reached.next).min() {
+        match all.iter().filter(|reached| reached.idle < STALL_TIMEOUT).map(|reached| reached.next).min() {
             Some(next) => Some(next),
             None => all.iter().map(|reached| reached.next).max(),
         }
@@ -316,12 +316,12 @@ mod tests {
         assert!(followers.note(start, &track, report("well", at(20)), at(50)));
         assert_eq!(followers.needed(start, &track, 7), Some(10));
 
-        let later = start + PATIENCE;
+        let later = start + STALL_TIMEOUT;
         // A report without progress is that of a durable subscriber whose disk is full.
         followers.note(later, &track, report("dead", at(10)), at(50));
         followers.note(later, &track, report("well", at(30)), at(50));
         assert_eq!(followers.needed(later, &track, 7), Some(30));
-        assert_eq!(followers.needed(later + PATIENCE, &track, 7), Some(30));
+        assert_eq!(followers.needed(later + STALL_TIMEOUT, &track, 7), Some(30));
         assert_eq!(followers.needed(later, &track, 8), Some(0));
 
         let text = followers.to_string();

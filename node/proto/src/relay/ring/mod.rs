@@ -25,8 +25,8 @@ pub(super) use splice::Shift;
 
 mod arrivals;
 mod cursor;
-mod look;
 mod open;
+mod peek;
 mod retention;
 mod seals;
 mod splice;

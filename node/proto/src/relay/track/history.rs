@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Integrity, Mode, ReaderKind, Track, TrackConfig, readers::behind::Store};
+use super::{Integrity, Mode, ReaderKind, Track, TrackConfig, readers::catch_up::Store};
 use crate::relay::{
     Mark,
     frame::Chunk,

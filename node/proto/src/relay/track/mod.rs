@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::readers::{LostClaim, Reader, behind::Store};
+use self::readers::{LostClaim, Reader, catch_up::Store};
 pub use super::assembler::Assembler;
 use super::{
     Framing, Integrity, Mode,
@@ -26,7 +26,7 @@ use super::{
     seal::Seal,
     window::Window,
 };
-pub use readers::behind::StoredObjects;
+pub use readers::catch_up::StoredObjects;
 pub(crate) use readers::progress::Progress;
 pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
 

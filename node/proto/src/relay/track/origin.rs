@@ -65,7 +65,7 @@ impl Track {
     /// Publishes the next object with a `mark` for late readers. Returns its id.
     pub fn publish_marked(&mut self, now: Instant, payload: &[u8], mark: Mark) -> u64 {
         let id = self.ring.next().id;
-        self.lend_begun_objects();
+        self.queue_begun_objects();
         self.ring.publish_in_chunks(now, payload, self.chunk_bytes());
         self.marks.published(mark, id, &self.ring);
         self.counters.bytes += payload.len() as u64;

@@ -58,22 +58,22 @@ impl History {
     }
 
     fn close(&mut self, end: usize, id: u64) {
-        let Some((key, life)) = self.lives[end].get_mut(&id) else { return };
+        let Some((key, generation)) = self.lives[end].get_mut(&id) else { return };
         let drain = self.rng.bool();
         let behavior = if drain { CloseBehavior::DrainThenClose } else { CloseBehavior::DropAndClose };
         self.pair.ends[end].close(*key, behavior);
-        life.over = true;
+        generation.over = true;
     }
 
     fn send(&mut self, end: usize, id: u64) {
-        let Some((key, life)) = self.lives[end].get_mut(&id) else { return };
+        let Some((key, generation)) = self.lives[end].get_mut(&id) else { return };
         let before = self.pair.ends[end].stats(*key);
-        let mut payload = vec![life.mark; self.rng.usize(9..400)];
-        payload[1..9].copy_from_slice(&life.sent.to_be_bytes());
+        let mut payload = vec![generation.mark; self.rng.usize(9..400)];
+        payload[1..9].copy_from_slice(&generation.sent.to_be_bytes());
         match self.pair.send(end, *key, &payload) {
             Ok(()) => {
-                assert!(!life.over);
-                life.sent += 1;
+                assert!(!generation.over);
+                generation.sent += 1;
             }
             Err(TrySendError::NotConnected) => {}
             Err(_) => {
@@ -84,13 +84,13 @@ impl History {
     }
 
     fn read(&mut self, end: usize, id: u64) {
-        let Some((key, life)) = self.lives[end].get_mut(&id) else { return };
+        let Some((key, generation)) = self.lives[end].get_mut(&id) else { return };
         if let Read::Message(message) = self.pair.ends[end].read(self.pair.now, *key) {
-            assert!(!life.over, "a closed handle reads nothing");
-            let count = life.heard.entry(message.payload[0]).or_default();
+            assert!(!generation.over, "a closed handle reads nothing");
+            let count = generation.heard.entry(message.payload[0]).or_default();
             assert_eq!(message.payload[1..9], count.to_be_bytes(), "in order, none missing, none twice");
             *count += 1;
-            assert_eq!(life.heard.len(), 1, "one life hears one life");
+            assert_eq!(generation.heard.len(), 1, "one life hears one life");
             self.delivered += 1;
         }
         if let Some(stats) = self.pair.ends[end].stats(*key) {

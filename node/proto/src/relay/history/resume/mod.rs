@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// How long a request is repeated while the track seems to have another publisher. That may be this publisher itself: its killed
 /// node, if the new one has another identity, or its earlier request, whose end the node has not noticed yet.
-const CONFLICT_PATIENCE: Duration = Duration::from_secs(30);
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a request to publish has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,7 +156,7 @@ impl Resume {
             return Step::StandBy;
         }
         let since = *self.refused_since.get_or_insert(now);
-        if self.phase == Phase::New || now.saturating_duration_since(since) >= CONFLICT_PATIENCE {
+        if self.phase == Phase::New || now.saturating_duration_since(since) >= CONFLICT_TIMEOUT {
             return Step::GiveUp;
         }
         Step::WaitForTrack

@@ -56,25 +56,25 @@ impl Track {
         });
     }
 
-    /// Decides which local readers of a publication with a retention are *excused*: nobody need wait for them, because the
-    /// history still serves them. Returns whether any is newly excused.
-    pub(super) fn excuse_readers(&mut self) -> bool {
+    /// Decides which local readers of a publication with a retention are *exempt*: nobody need wait for them, because the
+    /// history still serves them. Returns whether any is newly exempt.
+    pub(super) fn exempt_readers(&mut self) -> bool {
         // By the time a reader is found to be too far behind, one window has arrived since the last check, and another is in
         // flight.
         let margin = self.config.window_bytes.saturating_mul(2);
         let history = self.ring.history_bytes();
-        let mut has_excused = false;
+        let mut has_exempted = false;
         for reader in self.readers.values_mut().filter(|reader| reader.kind == ReaderKind::Local) {
             let unread = self.ring.bytes_from(reader.acked);
-            let is_excused = unread > 0 && unread < history.saturating_sub(margin) && !reader.is_catching_up;
-            has_excused |= is_excused && !reader.is_excused;
-            reader.is_excused = is_excused;
+            let is_exempt = unread > 0 && unread < history.saturating_sub(margin) && !reader.is_catching_up;
+            has_exempted |= is_exempt && !reader.is_exempt;
+            reader.is_exempt = is_exempt;
             // A reader that falls further behind would never catch up.
             if unread > history.saturating_add(self.config.window_bytes) {
                 reader.is_catching_up = false;
             }
         }
-        has_excused
+        has_exempted
     }
 
     /// Whether this node is the origin, and no connected child has a claim.

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use self::{behind::Behind, pace::Pace};
+use self::{catch_up::CatchUp, pace::Pace};
 use super::{Integrity, Mode, StartPoint, Track, backlog::Backlog};
 use crate::relay::{
     frame::{Chunk, Frame},
@@ -15,7 +15,7 @@ use crate::relay::{
     ring::{Cursor, Position, Ring, Shift},
 };
 
-pub(super) mod behind;
+pub(super) mod catch_up;
 mod claims;
 mod pace;
 pub(super) mod progress;
@@ -95,7 +95,7 @@ pub(super) struct Reader {
     /// it has no claim: the publisher and the other readers do not wait for it.
     is_catching_up: bool,
     /// Whether the reader is a local one that the history would serve for another two windows. Nobody waits for it meanwhile.
-    is_excused: bool,
+    is_exempt: bool,
     /// Whether the reader never has a claim; see [`Track::set_passive`].
     is_passive: bool,
     /// Whether the reader has low priority, and gets only the bandwidth that the other children leave.
@@ -116,7 +116,7 @@ pub(super) struct Reader {
     is_in_object: bool,
     backlog: Backlog,
     pace: Pace,
-    behind: Behind,
+    catch_up: CatchUp,
 }
 
 /// The claim of a lost reader.
@@ -143,7 +143,7 @@ impl Reader {
 
     /// Whether the publisher waits for the reader.
     const fn is_waited_for(&self) -> bool {
-        self.has_claim() && !self.is_excused
+        self.has_claim() && !self.is_exempt
     }
 
     /// Whether the reader has moved to another parent, and nothing more is sent to it.
@@ -255,7 +255,7 @@ impl Track {
             cut_off: false,
             lapsed: false,
             is_catching_up: self.keep().is_some() && id < history_end,
-            is_excused: false,
+            is_exempt: false,
             is_passive: false,
             deferred: false,
             retract: None,
@@ -267,7 +267,7 @@ impl Track {
             is_in_object: false,
             backlog: Backlog::default(),
             pace: Pace::default(),
-            behind: Behind::default(),
+            catch_up: CatchUp::default(),
         };
         self.readers.insert(name, reader);
         self.first_child_deadline.take_if(|_| kind == ReaderKind::Child);
@@ -280,7 +280,7 @@ impl Track {
         self.readers.get(&name).map_or(0, |reader| reader.cursor.id())
     }
 
-    /// The first object that the ring must keep for readers that nobody waits for: those that are excused, catch up, or are
+    /// The first object that the ring must keep for readers that nobody waits for: those that are exempt, catch up, or are
     /// about to.
     pub(super) fn needed_for_catching_up(&self) -> u64 {
         if self.has_store() {
@@ -289,7 +289,7 @@ impl Track {
         let mut needed = self.wanted.unwrap_or(u64::MAX);
         if self.keep().is_some() {
             for reader in self.readers.values().filter(|reader| !reader.cut_off && !reader.is_passive) {
-                if reader.is_catching_up || reader.is_excused {
+                if reader.is_catching_up || reader.is_exempt {
                     needed = needed.min(reader.cursor.id());
                 }
             }
@@ -337,7 +337,7 @@ impl Track {
 
     /// The newest start point that the reader has already read. `None` unless it is newer than `told`, the last one announced.
     #[must_use]
-    pub fn start_to_tell(&self, name: ReaderId, told: Option<u64>) -> Option<StartPoint> {
+    pub fn start_to_announce(&self, name: ReaderId, told: Option<u64>) -> Option<StartPoint> {
         if self.marks.is_empty() {
             return None;
         }
@@ -372,7 +372,7 @@ impl Track {
         if !self.has_store() {
             return self.read_ring(name);
         }
-        let read = self.read_behind(name).unwrap_or_else(|| self.read_ring(name));
+        let read = self.read_from_store(name).unwrap_or_else(|| self.read_ring(name));
         self.note_sent(name, &read);
         read
     }
@@ -441,7 +441,7 @@ impl Track {
         if (reader.kind, self.mode) == (ReaderKind::Child, Mode::Live) {
             reader.backlog.on_ack(now, id, self.ring.waits_since(&reader.cursor), self.config.behind_max);
         }
-        reader.behind.on_ack(id);
+        reader.catch_up.on_ack(id);
         reader.highest_ack = reader.highest_ack.max(id);
         if reader.advance_acked() {
             reader.progress_at = now;
@@ -557,21 +557,21 @@ impl Track {
         if self.mode == Mode::Live {
             return self.skip_behind(now);
         }
-        let has_excused = self.excuse_readers();
+        let has_exempted = self.exempt_readers();
         let (newest, laggard, has_store) = (self.newest(), self.config.laggard, self.has_store());
         for reader in self.readers.values_mut() {
             if reader.acked >= newest || std::mem::take(&mut reader.advanced_in_read) {
                 reader.progress_at = now;
             }
             // A child may be waiting for its own stalled readers, so it gets twice the timeout.
-            let patience = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
-            let may_hold_up = !has_store && !reader.is_excused && !reader.is_passive;
-            reader.cut_off |= may_hold_up && now.saturating_duration_since(reader.progress_at) > patience;
+            let timeout = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
+            let may_hold_up = !has_store && !reader.is_exempt && !reader.is_passive;
+            reader.cut_off |= may_hold_up && now.saturating_duration_since(reader.progress_at) > timeout;
         }
         self.follow_acks();
         self.update_window(now);
         self.first_child_deadline.take_if(|until| *until <= now).is_some()
-            || has_excused
+            || has_exempted
             || before != (self.lost_claims.len(), self.readers.values().filter(|reader| reader.cut_off).count())
     }
 }

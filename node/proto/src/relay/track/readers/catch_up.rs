@@ -34,14 +34,14 @@ impl Store {
 
 /// The state of a reader that reads at its own pace.
 #[derive(Debug, Default)]
-pub(super) struct Behind {
+pub(super) struct CatchUp {
     /// The chunks from the store that the reader gets next.
-    lent: VecDeque<Chunk>,
+    from_store: VecDeque<Chunk>,
     /// What a child has not acknowledged, in steps: the id after each, and its bytes.
     unacked: VecDeque<(u64, usize)>,
 }
 
-impl Behind {
+impl CatchUp {
     fn on_sent(&mut self, chunk: &Chunk) {
         match self.unacked.back_mut() {
             Some((end, bytes)) if *bytes < STEP_BYTES => (*end, *bytes) = (chunk.end(), *bytes + chunk.wire.len()),
@@ -59,7 +59,7 @@ impl Reader {
     /// Whether a child has a whole window unacknowledged. Its subscribers are then slower than its link, and more data could
     /// overflow its ring.
     pub(super) fn is_window_full(&self, window_bytes: usize) -> bool {
-        let unacked = &self.behind.unacked;
+        let unacked = &self.catch_up.unacked;
         !self.is_in_object && unacked.iter().map(|(_, bytes)| bytes).sum::<usize>() > window_bytes
     }
 }
@@ -116,7 +116,8 @@ impl Track {
     /// The readers that wait for the store, each with the object that it needs.
     #[must_use]
     pub fn borrowers(&self) -> Vec<(ReaderId, u64)> {
-        let waits = |reader: &Reader| !reader.is_in_object && reader.behind.lent.is_empty() && !reader.has_moved;
+        let waits =
+            |reader: &Reader| !reader.is_in_object && reader.catch_up.from_store.is_empty() && !reader.has_moved;
         let waiting = self.readers.iter().filter(|(_, reader)| waits(reader)).map(|(name, it)| (*name, it.cursor.id()));
         waiting.filter(|(_, id)| self.lacks(*id) && self.first_readable(*id) == Some(*id)).collect()
     }
@@ -146,23 +147,23 @@ impl Track {
             reader.filter(|it| it.cursor.id() == objects.first && !it.is_in_object && objects.first < newest)
         {
             let published = objects.chunks.iter().filter(|chunk| chunk.id < newest);
-            reader.behind.lent = published.map(|chunk| chunk.ending_before(newest)).collect();
+            reader.catch_up.from_store = published.map(|chunk| chunk.ending_before(newest)).collect();
         }
     }
 
     /// A reader's next frame, unless that must come from the ring.
-    pub(super) fn read_behind(&mut self, name: ReaderId) -> Option<Read> {
+    pub(super) fn read_from_store(&mut self, name: ReaderId) -> Option<Read> {
         let reader = self.readers.get(&name).filter(|reader| !reader.is_parked())?;
-        let (id, has_lent) = (reader.cursor.id(), !reader.behind.lent.is_empty());
+        let (id, has_stored_chunks) = (reader.cursor.id(), !reader.catch_up.from_store.is_empty());
         if reader.is_window_full(self.config.window_bytes) {
             return Some(Read::Wait);
         }
-        if !has_lent && (reader.is_in_object || !self.lacks(id)) {
+        if !has_stored_chunks && (reader.is_in_object || !self.lacks(id)) {
             return None;
         }
         let to = self.first_readable(id).unwrap_or(self.ring.next().id);
         let reader = self.readers.get_mut(&name)?;
-        Some(match reader.behind.lent.pop_front() {
+        Some(match reader.catch_up.from_store.pop_front() {
             Some(chunk) => {
                 reader.is_in_object = !chunk.last;
                 if chunk.last {
@@ -183,23 +184,24 @@ impl Track {
         if let (Read::Frame(Frame::Chunk(chunk)), Some(reader)) = (read, self.readers.get_mut(&name))
             && reader.kind == ReaderKind::Child
         {
-            reader.behind.on_sent(chunk);
+            reader.catch_up.on_sent(chunk);
         }
     }
 
     /// Gives each reader the rest of the object that it has begun, before new objects can force the ring to evict it.
-    pub(in crate::relay::track) fn lend_begun_objects(&mut self) {
+    pub(in crate::relay::track) fn queue_begun_objects(&mut self) {
         if !self.has_store() {
             return;
         }
-        let is_begun = |it: &&mut Reader| it.is_in_object && it.behind.lent.is_empty() && it.queued_chunks.is_empty();
+        let is_begun =
+            |it: &&mut Reader| it.is_in_object && it.catch_up.from_store.is_empty() && it.queued_chunks.is_empty();
         for reader in self.readers.values_mut().filter(is_begun) {
             let (mut cursor, mut rest) = (reader.cursor, VecDeque::new());
             while let Some(Frame::Chunk(chunk)) = self.ring.read_single(&mut cursor) {
                 let is_last = chunk.last;
                 rest.push_back(chunk);
                 if is_last {
-                    reader.behind.lent = rest;
+                    reader.catch_up.from_store = rest;
                     break;
                 }
             }
@@ -208,7 +210,7 @@ impl Track {
 
     /// The first object that the ring must keep: the store cannot continue an object that the ring has begun.
     pub(super) fn first_begun(&self) -> u64 {
-        let begun = self.readers.values().filter(|reader| reader.is_in_object && reader.behind.lent.is_empty());
+        let begun = self.readers.values().filter(|reader| reader.is_in_object && reader.catch_up.from_store.is_empty());
         begun.map(|reader| reader.cursor.id()).min().unwrap_or(u64::MAX)
     }
 }
