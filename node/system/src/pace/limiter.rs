@@ -55,7 +55,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The rate limiter for a node's package uploads to all peers.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     reaction: Reaction,
     /// The limit in bytes per second; `None` while unlimited.
     rate: Option<f64>,
@@ -76,7 +76,7 @@ pub(super) struct Pace {
     cuts_suspended_until: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     /// A pacer that starts without a limit.
     pub(super) const fn new(now: Instant) -> Self {
         Self {
@@ -175,7 +175,7 @@ mod tests {
 
     /// Sends blocks over a link that carries so much, each 10 ms an object of a live track, which waits long while
     /// the link carries more than `room`. Returns the bytes a second that were sent in the last second.
-    fn run(pace: &mut Pace, now: &mut Instant, seconds: u64, link: f64, room: f64, live: bool) -> f64 {
+    fn run(pace: &mut RateLimiter, now: &mut Instant, seconds: u64, link: f64, room: f64, live: bool) -> f64 {
         let (mut next, mut sent) = (*now, Vec::new());
         let end = *now + Duration::from_secs(seconds);
         let mut free = *now;
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn packages_take_what_live_tracks_leave_and_everything_without() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
+        let mut pace = RateLimiter::new(now);
         assert!(run(&mut pace, &mut now, 2, 8e6, 8e6, false) > 7e6, "nothing is live");
         let beside = run(&mut pace, &mut now, 6, 8e6, 4e6, true);
         assert!((1.5e6..4.8e6).contains(&beside), "{beside} bytes a second of 4 million that are free");
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn the_rate_recovers_within_seconds_after_live_objects_have_waited_for_another_reason() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
+        let mut pace = RateLimiter::new(now);
         run(&mut pace, &mut now, 2, 2e6, 2e6, false);
         run(&mut pace, &mut now, 2, 2e6, -1.0, true);
         let after = run(&mut pace, &mut now, 7, 2e6, 4e6, true);
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn a_reliable_track_is_not_slowed_by_the_start_of_a_live_one_or_by_short_waits() {
         let mut now = Instant::now();
-        let mut pace = Pace::of_tracks(now);
+        let mut pace = RateLimiter::of_tracks(now);
         run(&mut pace, &mut now, 2, 8e6, 8e6, false);
         assert!(run(&mut pace, &mut now, 2, 8e6, -1.0, true) > 7e6);
         pace.handle_live(now, Duration::from_secs(1));
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn a_limit_that_is_not_reached_for_an_hour_still_takes_effect() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
+        let mut pace = RateLimiter::new(now);
         run(&mut pace, &mut now, 1, 8e6, 8e6, false);
         (0..1_800).for_each(|_| _ = run(&mut pace, &mut now, 2, 8e6, 16e6, true));
         assert!(run(&mut pace, &mut now, 2, 8e6, 4e6, true) < 4.8e6);
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn a_child_that_is_slow_by_itself_holds_packages_up_for_a_while_only() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
+        let mut pace = RateLimiter::new(now);
         run(&mut pace, &mut now, 2, 8e6, 8e6, true);
         let rates: Vec<f64> = (0..12).map(|_| run(&mut pace, &mut now, 1, 8e6, -1.0, true)).collect();
         assert!(rates[2] < 1e6, "{rates:?}");

@@ -12,7 +12,7 @@ use std::{
 
 use tokio::time::sleep;
 
-use self::limiter::Pace;
+use self::limiter::RateLimiter;
 use super::writing::BATCH_BYTES;
 use crate::lock;
 
@@ -22,8 +22,8 @@ pub struct SharedPace(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    of_packages: Mutex<Pace>,
-    of_tracks: Mutex<Pace>,
+    of_packages: Mutex<RateLimiter>,
+    of_tracks: Mutex<RateLimiter>,
     /// Package bytes sent since the last [`SharedPace::take_sent`].
     packages: AtomicU64,
     /// Package bytes sent or received since the last [`SharedPace::take_moved`].
@@ -33,7 +33,7 @@ struct Shared {
 impl SharedPace {
     /// A limit that has seen no traffic yet.
     pub fn new(now: Instant) -> Self {
-        let (of_packages, of_tracks) = (Mutex::new(Pace::new(now)), Mutex::new(Pace::of_tracks(now)));
+        let (of_packages, of_tracks) = (Mutex::new(RateLimiter::new(now)), Mutex::new(RateLimiter::of_tracks(now)));
         Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0), moved: AtomicU64::new(0) }))
     }
 
@@ -77,7 +77,7 @@ impl SharedPace {
     }
 }
 
-async fn wait_for(pace: &Mutex<Pace>, bytes: u64) {
+async fn wait_for(pace: &Mutex<RateLimiter>, bytes: u64) {
     let wait = lock(pace).handle_bulk(Instant::now(), bytes);
     if !wait.is_zero() {
         sleep(wait).await;

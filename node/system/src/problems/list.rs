@@ -21,7 +21,7 @@ const ENDED_MAX: usize = 64;
 
 /// A change that belongs in the log.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum Transition {
     Begun(Problem),
     Ended(Problem),
     Dismissed(Problem),
@@ -33,7 +33,7 @@ pub(super) struct List {
     entries: BTreeMap<(&'static str, Severity), BTreeMap<String, Entry>>,
     /// The local problem, if any, that explains the problems with other machines.
     cause: Option<Kind>,
-    news: Vec<News>,
+    transitions: Vec<Transition>,
     /// The last listed problems that have ended, each with its number and the time of its end.
     ended: VecDeque<(u64, Entry, Instant)>,
 }
@@ -85,14 +85,14 @@ impl List {
             // Each further loss is logged again.
             entry.state = State::Pending(entry.since + kind.delay);
         }
-        self.news.extend(entry.list_if_due(now, has_cause));
+        self.transitions.extend(entry.list_if_due(now, has_cause));
     }
 
     pub(super) fn clear(&mut self, now: Instant, kind: Kind, subject: &str) {
         if let Some(entry) = self.entries.get_mut(&key(kind)).and_then(|entries| entries.remove(subject))
             && entry.state == State::Listed
         {
-            self.news.push(News::Ended(entry.view(now)));
+            self.transitions.push(Transition::Ended(entry.view(now)));
             let number = self.ended.back().map_or(0, |(last, ..)| last + 1);
             if self.ended.len() == ENDED_MAX {
                 self.ended.pop_front();
@@ -143,7 +143,7 @@ impl List {
             }
             entries.retain(|_, entry| !(entry.kind.is_past && entry.state == State::Dismissed));
         }
-        self.news.extend(dismissed.iter().cloned().map(News::Dismissed));
+        self.transitions.extend(dismissed.iter().cloned().map(Transition::Dismissed));
         dismissed
     }
 
@@ -151,7 +151,7 @@ impl List {
         let has_cause = self.has_cause();
         for entries in self.entries.values_mut() {
             entries.retain(|_, entry| !entry.kind.is_past || now < entry.raised + LOSS_LIFE);
-            self.news.extend(entries.values_mut().filter_map(|entry| entry.list_if_due(now, has_cause)));
+            self.transitions.extend(entries.values_mut().filter_map(|entry| entry.list_if_due(now, has_cause)));
         }
     }
 
@@ -184,13 +184,13 @@ impl List {
         problems
     }
 
-    pub(super) fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    pub(super) fn take_transitions(&mut self) -> Vec<Transition> {
+        std::mem::take(&mut self.transitions)
     }
 }
 
 impl Entry {
-    fn list_if_due(&mut self, now: Instant, has_cause: bool) -> Option<News> {
+    fn list_if_due(&mut self, now: Instant, has_cause: bool) -> Option<Transition> {
         let State::Pending(due) = self.state else { return None };
         if has_cause && self.kind.is_remote {
             // After the local cause has ended, a remote problem gets its whole delay again to clear.
@@ -201,7 +201,7 @@ impl Entry {
             return None;
         }
         self.state = State::Listed;
-        Some(News::Begun(self.view(now)))
+        Some(Transition::Begun(self.view(now)))
     }
 
     fn view(&self, now: Instant) -> Problem {
@@ -248,10 +248,10 @@ mod tests {
             assert_eq!(list.unlisted(start).len(), usize::from(second < 10));
         }
         list.replace(start + SECOND * 20, DOWN, Vec::new());
-        let news = list.take_news();
+        let transitions = list.take_transitions();
         assert!(
-            matches!(&news[..], [News::Begun(a), News::Ended(b)] if a.since_s == 10 && b.since_s == 20),
-            "{news:?}"
+            matches!(&transitions[..], [Transition::Begun(a), Transition::Ended(b)] if a.since_s == 10 && b.since_s == 20),
+            "{transitions:?}"
         );
     }
 
@@ -326,7 +326,7 @@ mod tests {
         let (start, mut list) = (Instant::now(), List::default());
         list.raise(start, LOST, report("a"));
         list.raise(start + SECOND, LOST, report("a"));
-        assert_eq!(list.take_news().len(), 2);
+        assert_eq!(list.take_transitions().len(), 2);
         assert_eq!(subjects(&mut list, start + LOSS_LIFE), ["a"]);
         assert!(subjects(&mut list, start + LOSS_LIFE + SECOND).is_empty());
     }

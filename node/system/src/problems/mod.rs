@@ -17,7 +17,7 @@ use std::{
 use banyan_proto::views::problems::{EndedProblem, Problem, Severity};
 
 use crate::{lock, logging, text::is_unprintable};
-use list::{List, News};
+use list::{List, Transition};
 
 /// The time that an orderly restart may take unnoticed. A problem with this delay is still listed within 30 s of its cause,
 /// which takes some seconds to detect.
@@ -216,23 +216,23 @@ impl Problems {
         let mut list = lock(&self.list);
         let result = change(&mut list, Instant::now());
         // Still under the lock, so that the lines of two tasks keep their order.
-        for news in list.take_news() {
-            log(&news);
+        for transition in list.take_transitions() {
+            log(&transition);
         }
         result
     }
 }
 
-fn log(news: &News) {
-    match news {
-        News::Begun(Problem { kind, severity: Severity::Error, text, remedy, .. }) => {
+fn log(transition: &Transition) {
+    match transition {
+        Transition::Begun(Problem { kind, severity: Severity::Error, text, remedy, .. }) => {
             logging::warn!(problem = kind, remedy, "{text}");
         }
-        News::Begun(Problem { kind, text, remedy, .. }) => logging::info!(problem = kind, remedy, "{text}"),
-        News::Ended(Problem { kind, subject, since_s, .. }) => {
+        Transition::Begun(Problem { kind, text, remedy, .. }) => logging::info!(problem = kind, remedy, "{text}"),
+        Transition::Ended(Problem { kind, subject, since_s, .. }) => {
             logging::info!(problem = kind, subject, lasted_s = since_s, "the problem is resolved");
         }
-        News::Dismissed(Problem { kind, subject, .. }) => {
+        Transition::Dismissed(Problem { kind, subject, .. }) => {
             logging::info!(problem = kind, subject, "the problem is dismissed");
         }
     }

@@ -26,7 +26,7 @@ use libp2p::{
 
 use super::{
     HostConfig, discovery,
-    handler::{Bulk, Event, Handler, Kind, Protocols, Reply, Role},
+    handler::{Bulk, Event, Handler, Kind, Protocols, Role, StreamRequest},
     ids::Libp2pId,
     revocation,
 };
@@ -104,7 +104,7 @@ pub(super) struct Streams {
     links: BTreeSet<ConnectionId>,
     /// Addresses of this machine.
     own: BTreeSet<IpAddr>,
-    queue: VecDeque<ToSwarm<(Libp2pId, ConnectionId, Event), Reply>>,
+    queue: VecDeque<ToSwarm<(Libp2pId, ConnectionId, Event), StreamRequest>>,
 }
 
 impl Streams {
@@ -118,7 +118,7 @@ impl Streams {
     }
 
     /// Opens a data stream. If the connection is gone, `reply` is dropped.
-    pub(super) fn open_data(&mut self, peer: Libp2pId, connection: ConnectionId, reply: Reply) {
+    pub(super) fn open_data(&mut self, peer: Libp2pId, connection: ConnectionId, reply: StreamRequest) {
         let handler = NotifyHandler::One(connection);
         self.queue.push_back(ToSwarm::NotifyHandler { peer_id: peer, handler, event: reply });
     }
@@ -177,7 +177,7 @@ impl NetworkBehaviour for Streams {
         self.queue.push_back(ToSwarm::GenerateEvent((peer, connection, event)));
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, Reply>> {
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, StreamRequest>> {
         // No waker is needed: the swarm polls this behaviour again after every call that adds to the queue.
         self.queue.pop_front().map_or(Poll::Pending, Poll::Ready)
     }

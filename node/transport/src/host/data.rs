@@ -12,7 +12,7 @@ use std::{
 use banyan_gossip::PeerId;
 use libp2p::swarm::ConnectionId;
 
-use super::{DialFailure, OpenError, handler::Reply};
+use super::{DialFailure, OpenError, handler::StreamRequest};
 
 /// After this time, streams stop waiting for the data connection and use the link's, if there is one.
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const WAITING_MAX: usize = super::DATA_STREAMS;
 #[derive(Debug)]
 pub(super) enum Decision {
     /// Open the stream on this connection.
-    Open(ConnectionId, Reply),
+    Open(ConnectionId, StreamRequest),
     /// Dial a data connection; the request waits.
     Dial,
     /// Nothing to do: the request waits for a pending dial, or has been answered with an error.
@@ -43,7 +43,7 @@ pub(super) struct DataConnections {
 
 #[derive(Debug)]
 enum State {
-    Dialing { waiting: Vec<Reply>, fallback_at: Instant },
+    Dialing { waiting: Vec<StreamRequest>, fallback_at: Instant },
     Open { connection: ConnectionId, since: Instant },
     Failed { until: Instant },
 }
@@ -56,7 +56,7 @@ impl DataConnections {
         peer: PeerId,
         has_addresses: bool,
         link: Option<ConnectionId>,
-        reply: Reply,
+        reply: StreamRequest,
     ) -> Decision {
         match self.peers.get_mut(&peer) {
             Some(State::Open { connection, .. }) => return Decision::Open(*connection, reply),
@@ -100,7 +100,7 @@ impl DataConnections {
     }
 
     /// Records a new data connection. Returns the streams to open on it.
-    pub(super) fn connected(&mut self, now: Instant, peer: PeerId, connection: ConnectionId) -> Vec<Reply> {
+    pub(super) fn connected(&mut self, now: Instant, peer: PeerId, connection: ConnectionId) -> Vec<StreamRequest> {
         match self.peers.insert(peer, State::Open { connection, since: now }) {
             Some(State::Dialing { waiting, .. }) => waiting,
             _ => Vec::new(),
@@ -114,7 +114,7 @@ impl DataConnections {
         peer: PeerId,
         link: Option<ConnectionId>,
         failure: &DialFailure,
-    ) -> Vec<Reply> {
+    ) -> Vec<StreamRequest> {
         self.peers.retain(|_, state| !matches!(state, State::Failed { until } if now >= *until));
         let waiting = match self.peers.insert(peer, State::Failed { until: now + RETRY_AFTER }) {
             Some(State::Dialing { waiting, .. }) => waiting,
@@ -163,7 +163,7 @@ impl DataConnections {
         &mut self,
         now: Instant,
         link: impl Fn(&PeerId) -> Option<ConnectionId>,
-    ) -> Vec<(PeerId, ConnectionId, Vec<Reply>)> {
+    ) -> Vec<(PeerId, ConnectionId, Vec<StreamRequest>)> {
         let mut overdue = Vec::new();
         for (peer, state) in &mut self.peers {
             let State::Dialing { waiting, fallback_at } = state else { continue };
@@ -187,9 +187,9 @@ mod tests {
 
     type Answer = oneshot::Receiver<Result<super::super::Stream, OpenError>>;
 
-    fn wanted() -> (Reply, Answer) {
+    fn wanted() -> (StreamRequest, Answer) {
         let (answer, answered) = oneshot::channel();
-        (Reply { bulk: Bulk::Data, answer }, answered)
+        (StreamRequest { bulk: Bulk::Data, answer }, answered)
     }
 
     fn peer() -> PeerId {

@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 use super::{
     DialFailure,
     ids::{self, Libp2pId},
-    moving::Successor,
-    resolve::{self, Shape},
+    moving::Replacement,
+    resolve::{self, AddressParts},
     transport::Refused,
 };
 use banyan_gossip::PeerId;
@@ -41,11 +41,11 @@ pub(super) type DialId = u64;
 pub(super) enum Purpose {
     /// A link: the dialer opens the control stream.
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
-    /// A connection for streams other than the control stream. `carrier` says which: see
-    /// [`Bulk::carrier`](super::handler::Bulk::carrier).
-    Data { peer: PeerId, carrier: usize },
+    /// A connection for streams other than the control stream. `class` says which: see
+    /// [`Bulk::class`](super::handler::Bulk::class).
+    Data { peer: PeerId, class: usize },
     /// A connection that replaces a data connection with one over a better network path.
-    Move(Successor),
+    Move(Replacement),
     /// A connection that only identifies the peer at an address.
     Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
 }
@@ -76,7 +76,7 @@ impl Dial {
     pub(super) fn peer(&self) -> Option<PeerId> {
         match &self.purpose {
             Purpose::Link { peer, .. } => *peer,
-            Purpose::Data { peer, .. } | Purpose::Move(Successor { peer, .. }) => Some(*peer),
+            Purpose::Data { peer, .. } | Purpose::Move(Replacement { peer, .. }) => Some(*peer),
             Purpose::Identify(_) => None,
         }
     }
@@ -210,7 +210,7 @@ impl OwnAddresses {
         let (mut tcp, mut quic, mut own) = (Vec::new(), Vec::new(), false);
         let mut reason = "no address is known".to_owned();
         for address in resolved {
-            let Ok(Shape { quic: is_quic, peer: named, .. }) = resolve::dialable(address) else { continue };
+            let Ok(AddressParts { quic: is_quic, peer: named, .. }) = resolve::dialable(address) else { continue };
             let address = resolve::bare(address);
             if self.contains(now, &address) {
                 own = true;

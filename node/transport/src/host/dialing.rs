@@ -17,7 +17,7 @@ use super::{
     DialFailure, HostEvent,
     data::Decision,
     dial::{self, DialId, Purpose},
-    handler::Reply,
+    handler::StreamRequest,
     ids, resolve,
     swarm::Driver,
 };
@@ -151,28 +151,28 @@ impl Driver {
                 }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
-            Purpose::Move(successor) => {
-                logging::debug!(peer = %successor.peer, "a better network path does not work: {reason}")
+            Purpose::Move(replacement) => {
+                logging::debug!(peer = %replacement.peer, "a better network path does not work: {reason}")
             }
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
-            Purpose::Data { peer, carrier } => self.on_data_dial_failed(peer, carrier, &reason),
+            Purpose::Data { peer, class } => self.on_data_dial_failed(peer, class, &reason),
         }
     }
 
     /// Opens the streams that have waited for a data connection on the peer's link instead, or fails them if it has none.
-    fn on_data_dial_failed(&mut self, peer: PeerId, carrier: usize, failure: &DialFailure) {
+    fn on_data_dial_failed(&mut self, peer: PeerId, class: usize, failure: &DialFailure) {
         let link = self.link_of(&peer);
-        for reply in self.data[carrier].failed(Instant::now(), peer, link, failure) {
+        for reply in self.data[class].failed(Instant::now(), peer, link, failure) {
             if let Some(link) = link {
                 self.open_on(peer, link, reply);
             }
         }
     }
 
-    pub(super) fn open_data(&mut self, peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply) {
+    pub(super) fn open_data(&mut self, peer: PeerId, addresses: Vec<Multiaddr>, reply: StreamRequest) {
         let link = self.link_of(&peer);
-        let carrier = reply.bulk.carrier();
-        match self.data[carrier].request(Instant::now(), peer, !addresses.is_empty(), link, reply) {
+        let class = reply.bulk.class();
+        match self.data[class].request(Instant::now(), peer, !addresses.is_empty(), link, reply) {
             Decision::Open(connection, reply) => {
                 self.open_on(peer, connection, reply);
                 if addresses.len() > 1 {
@@ -180,14 +180,14 @@ impl Driver {
                 }
             }
             Decision::Done => {}
-            Decision::Dial => match self.dials.start(Purpose::Data { peer, carrier }) {
+            Decision::Dial => match self.dials.start(Purpose::Data { peer, class }) {
                 Some(id) => self.resolve(id, addresses),
-                None => self.on_data_dial_failed(peer, carrier, &DialFailure::Denied(TOO_MANY_DIALS.into())),
+                None => self.on_data_dial_failed(peer, class, &DialFailure::Denied(TOO_MANY_DIALS.into())),
             },
         }
     }
 
-    pub(super) fn open_on(&mut self, peer: PeerId, connection: ConnectionId, reply: Reply) {
+    pub(super) fn open_on(&mut self, peer: PeerId, connection: ConnectionId, reply: StreamRequest) {
         self.swarm.behaviour_mut().streams.open_data(ids::to_libp2p(&peer), connection, reply);
     }
 

@@ -41,7 +41,7 @@ pub(super) enum Bulk {
 impl Bulk {
     /// The index of this protocol's *carrier*: the connection that its streams use. Package transfers are large and not
     /// urgent, so they have a connection of their own.
-    pub(super) const fn carrier(self) -> usize {
+    pub(super) const fn class(self) -> usize {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
@@ -50,18 +50,18 @@ impl Bulk {
         }
     }
 
-    /// The number of values of [`Bulk::carrier`].
-    pub(super) const CARRIERS: usize = 3;
+    /// The number of values of [`Bulk::class`].
+    pub(super) const CLASSES: usize = 3;
 }
 
 /// A request for a bulk stream: its protocol, and the channel for the result.
 #[derive(Debug)]
-pub(super) struct Reply {
+pub(super) struct StreamRequest {
     pub(super) bulk: Bulk,
     pub(super) answer: oneshot::Sender<Result<Stream, OpenError>>,
 }
 
-impl Reply {
+impl StreamRequest {
     /// Sends the result. Returns whether the requester is still waiting.
     pub(super) fn send(self, result: Result<Stream, OpenError>) -> bool {
         self.answer.send(result).is_ok()
@@ -121,14 +121,14 @@ pub(super) struct Handler {
     outbound: Arc<()>,
     /// Pending events, at most 1 + 2 · `streams_max`. One may belong to the control stream. Every other event counts
     /// towards `inbound` or `outbound`.
-    queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>>,
+    queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Outbound, Event>>,
 }
 
 /// The purpose of an outbound stream.
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum Outbound {
     Control,
-    Data { reply: Reply, slot: Arc<()> },
+    Data { reply: StreamRequest, slot: Arc<()> },
 }
 
 impl Handler {
@@ -145,12 +145,12 @@ impl Handler {
         };
         if role == Role::Link {
             handler.has_control = true;
-            handler.request(Kind::Control, Request::Control);
+            handler.request(Kind::Control, Outbound::Control);
         }
         handler
     }
 
-    fn request(&mut self, kind: Kind, request: Request) {
+    fn request(&mut self, kind: Kind, request: Outbound) {
         let protocol = SubstreamProtocol::new(ReadyUpgrade::new(self.protocols.id_of(kind)), request);
         self.queue.push_back(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
     }
@@ -179,27 +179,27 @@ impl Handler {
         }
     }
 
-    fn on_outbound(&mut self, request: Request, stream: libp2p::Stream) {
+    fn on_outbound(&mut self, request: Outbound, stream: libp2p::Stream) {
         match request {
-            Request::Control => {
+            Outbound::Control => {
                 let stream = Stream::new(stream, Arc::new(()), self.same_machine, self.has_control);
                 self.notify_behaviour(Event::Control { stream, dialer: true });
             }
-            Request::Data { reply, slot } => {
+            Outbound::Data { reply, slot } => {
                 let _ = reply.send(Ok(Stream::new(stream, slot, self.same_machine, self.has_control))); // the requester may have given up
             }
         }
     }
 
-    fn on_failure(&mut self, request: Request, error: &StreamUpgradeError<Infallible>) {
+    fn on_failure(&mut self, request: Outbound, error: &StreamUpgradeError<Infallible>) {
         match request {
-            Request::Control => self.notify_behaviour(Event::ControlFailed(match error {
+            Outbound::Control => self.notify_behaviour(Event::ControlFailed(match error {
                 StreamUpgradeError::NegotiationFailed => DialFailure::NotThisMesh,
                 StreamUpgradeError::Timeout => DialFailure::TimedOut,
                 StreamUpgradeError::Io(error) => DialFailure::Denied(format!("the remote closed the stream: {error}")),
                 StreamUpgradeError::Apply(never) => match *never {},
             })),
-            Request::Data { reply, .. } => {
+            Outbound::Data { reply, .. } => {
                 if matches!(error, StreamUpgradeError::Timeout) {
                     self.notify_behaviour(Event::BulkTimedOut);
                 }
@@ -215,22 +215,22 @@ impl Handler {
 }
 
 impl ConnectionHandler for Handler {
-    type FromBehaviour = Reply;
+    type FromBehaviour = StreamRequest;
     type ToBehaviour = Event;
     type InboundProtocol = Protocols;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = Request;
+    type OutboundOpenInfo = Outbound;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Protocols> {
         SubstreamProtocol::new(self.protocols.clone(), ())
     }
 
     /// Handles the behaviour's request for a data stream.
-    fn on_behaviour_event(&mut self, reply: Reply) {
+    fn on_behaviour_event(&mut self, reply: StreamRequest) {
         if self.has_room(&self.outbound) {
             let slot = Arc::clone(&self.outbound);
-            self.request(Kind::Bulk(reply.bulk), Request::Data { reply, slot });
+            self.request(Kind::Bulk(reply.bulk), Outbound::Data { reply, slot });
         } else {
             let _ = reply.send(Err(OpenError::TooMany));
         }
@@ -239,14 +239,14 @@ impl ConnectionHandler for Handler {
     fn poll(
         &mut self,
         _: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Request, Event>> {
+    ) -> Poll<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, Outbound, Event>> {
         // No waker is needed: the connection polls this handler again after every call that adds to the queue.
         self.queue.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 
     fn on_connection_event(
         &mut self,
-        event: ConnectionEvent<'_, Protocols, ReadyUpgrade<StreamProtocol>, (), Request>,
+        event: ConnectionEvent<'_, Protocols, ReadyUpgrade<StreamProtocol>, (), Outbound>,
     ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol: (kind, stream), .. }) => {

@@ -10,7 +10,7 @@ use if_addrs::{IfAddr, IfOperStatus, get_if_addrs};
 
 use super::{
     Multiaddr,
-    resolve::{Name, Shape},
+    resolve::{AddressParts, Name},
 };
 
 /// Maximum number of interfaces considered; a machine with many containers has hundreds.
@@ -119,7 +119,7 @@ pub(super) fn default_sources() -> Vec<IpAddr> {
 
 /// Whether an address leads to this machine.
 pub fn is_this_machine(address: &Multiaddr) -> bool {
-    let Ok(Shape { host: Name::Ip(ip), .. }) = Shape::of(address) else { return false };
+    let Ok(AddressParts { host: Name::Ip(ip), .. }) = AddressParts::of(address) else { return false };
     let ip = ip.to_canonical();
     let is_listed = || get_if_addrs().unwrap_or_default().iter().any(|interface| interface.ip() == ip);
     ip.is_loopback() || is_listed()

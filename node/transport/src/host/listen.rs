@@ -13,7 +13,7 @@ use socket2::{Domain, Socket, Type};
 use super::{
     HostError,
     behaviour::Behaviour,
-    resolve::{Name, Shape},
+    resolve::{AddressParts, Name},
 };
 
 /// Opens the listeners. If a port is taken, all addresses try the next port, up to `next_ports` times, and then any free
@@ -104,8 +104,8 @@ fn is_wildcard_without_ipv6(address: &Multiaddr) -> bool {
 /// Starts one listener. libp2p sets `SO_REUSEPORT`, so two processes could share a TCP port and each get random
 /// connections. To prevent that, a fixed port is first tested with an exclusive bind.
 fn listen(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<ListenerId, String> {
-    let shape = Shape::of(address)?;
-    if !shape.quic && shape.port > 0 {
+    let parts = AddressParts::of(address)?;
+    if !parts.quic && parts.port > 0 {
         test_bind(address).map_err(|error| error.to_string())?;
     }
     match swarm.listen_on(address.clone()) {
@@ -117,7 +117,7 @@ fn listen(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Result<ListenerI
 
 /// Tests whether the port of `address` can be bound exclusively. An IPv6 address is bound for IPv6 only.
 fn test_bind(address: &Multiaddr) -> io::Result<()> {
-    let Ok(Shape { host: Name::Ip(ip), quic, port, .. }) = Shape::of(address) else { return Ok(()) };
+    let Ok(AddressParts { host: Name::Ip(ip), quic, port, .. }) = AddressParts::of(address) else { return Ok(()) };
     let address = SocketAddr::new(ip, port);
     let socket = Socket::new(Domain::for_address(address), if quic { Type::DGRAM } else { Type::STREAM }, None)?;
     if matches!(ip, IpAddr::V6(_)) {

@@ -63,7 +63,7 @@ pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_addres
 pub use strangers::Stranger;
 pub use stream::Stream;
 
-use handler::{Bulk, Reply};
+use handler::{Bulk, StreamRequest};
 use swarm::Driver;
 
 /// The configuration of a host.
@@ -422,7 +422,7 @@ impl Host {
 
     async fn try_open(&self, peer: PeerId, addresses: Vec<Multiaddr>, bulk: Bulk) -> Result<Stream, OpenError> {
         let (reply, answer) = oneshot::channel();
-        let reply = Reply { bulk, answer: reply };
+        let reply = StreamRequest { bulk, answer: reply };
         let open: Command = Box::new(move |driver| driver.open_data(peer, addresses, reply));
         self.commands.send(open).await.map_err(|_| OpenError::Stopped)?;
         // A dropped reply means that the connection closed or the host stopped. If the host stopped, the retry reports that.

@@ -29,9 +29,9 @@ pub(super) struct Attempts {
 
 /// A connection that is to replace a data connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Successor {
+pub(super) struct Replacement {
     pub(super) peer: PeerId,
-    pub(super) carrier: usize,
+    pub(super) class: usize,
     pub(super) from: ConnectionId,
 }
 
@@ -56,8 +56,8 @@ impl Driver {
 
     /// Dials those `addresses` of `peer` that offer a better network path than its current data connections.
     pub(super) fn seek_better_path(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr]) {
-        for carrier in 0..Bulk::CARRIERS {
-            let Some(connection) = self.data[carrier].open(&peer) else { continue };
+        for class in 0..Bulk::CLASSES {
+            let Some(connection) = self.data[class].open(&peer) else { continue };
             let Some(used) = self.remotes.get(&connection) else { continue };
             let better = self.network_paths.better(addresses, used);
             let mut backoff = match self.moves.get(&connection).filter(|attempts| attempts.better == better) {
@@ -69,7 +69,7 @@ impl Driver {
             let next = now + backoff.wait();
             backoff.fail();
             self.moves.insert(connection, Attempts { better: better.clone(), next, backoff });
-            if let Some(id) = self.dials.start(Purpose::Move(Successor { peer, carrier, from: connection })) {
+            if let Some(id) = self.dials.start(Purpose::Move(Replacement { peer, class, from: connection })) {
                 self.on_resolved(id, &better, None);
             }
         }
@@ -77,15 +77,15 @@ impl Driver {
 
     /// Switches new streams to the replacement connection `to`. Called when the peer's identify message arrives on it.
     /// The handshake alone does not prove acceptance: a peer at its connection limit closes right after the handshake.
-    pub(super) fn on_successor_accepted(&mut self, to: ConnectionId) {
-        let Some(Successor { peer, carrier, from }) = self.successors.remove(&to) else { return };
-        if self.data[carrier].open(&peer) != Some(from) {
+    pub(super) fn on_replacement_accepted(&mut self, to: ConnectionId) {
+        let Some(Replacement { peer, class, from }) = self.replacements.remove(&to) else { return };
+        if self.data[class].open(&peer) != Some(from) {
             self.swarm.close_connection(to);
             return;
         }
         let address = |connection| self.remotes.get(&connection).map(ToString::to_string);
         logging::info!(%peer, from = address(from), to = address(to), "moving data to a better network path");
-        self.data[carrier].connected(Instant::now(), peer, to);
-        self.outbox.push_back(HostEvent::Moved { peer, library: carrier == Bulk::Library.carrier() });
+        self.data[class].connected(Instant::now(), peer, to);
+        self.outbox.push_back(HostEvent::Moved { peer, library: class == Bulk::Library.class() });
     }
 }

@@ -24,7 +24,7 @@ const PEERS_MAX: usize = 4096;
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of *strangers* (peers of other meshes or programs) in each report. Dialling a stranger wastes a
 /// handshake at both ends.
-const STRANGERS_PER_REPORT: usize = 2;
+const FOREIGN_PER_REPORT: usize = 2;
 /// The approximate number of hosts that dial a newly announced peer at once. Other hosts learn of the peer by gossip.
 const NEWCOMER_DIALERS: usize = 8;
 /// Minimum interval between two mDNS queries that reconfirm an unreachable peer.
@@ -37,7 +37,7 @@ struct Neighbour {
     /// Each address, and when it expires.
     addresses: BTreeMap<Multiaddr, Instant>,
     /// Whether the peer answered a dial, but belongs to another mesh or program.
-    is_stranger: bool,
+    is_foreign: bool,
 }
 
 /// The peers discovered by mDNS.
@@ -72,8 +72,7 @@ impl Neighbours {
             return None;
         }
         let should_dial = self.links == 0 || fastrand::usize(..=self.peers.len()) < NEWCOMER_DIALERS;
-        let new =
-            || Neighbour { instance: Name::default(), heard: now, addresses: BTreeMap::new(), is_stranger: false };
+        let new = || Neighbour { instance: Name::default(), heard: now, addresses: BTreeMap::new(), is_foreign: false };
         let neighbour = self.peers.entry(peer).or_insert_with(new);
         neighbour.heard = now;
         let mut is_news = false;
@@ -92,7 +91,7 @@ impl Neighbours {
     pub(super) fn on_tick(&mut self, now: Instant, is_connected: impl Fn(&Libp2pId) -> bool) -> Vec<HostEvent> {
         self.peers.retain(|peer, neighbour| {
             neighbour.addresses.retain(|_, until| *until > now);
-            neighbour.is_stranger &= !is_connected(peer);
+            neighbour.is_foreign &= !is_connected(peer);
             !neighbour.addresses.is_empty()
         });
         if now < self.report_at {
@@ -100,8 +99,8 @@ impl Neighbours {
         }
         self.report_at = now + REPORT_INTERVAL;
         let unconnected = self.peers.iter().filter(|(peer, _)| !is_connected(peer));
-        let (strangers, others): (Vec<_>, Vec<_>) = unconnected.partition(|(_, neighbour)| neighbour.is_stranger);
-        let due = others.into_iter().chain(fastrand::choose_multiple(strangers, STRANGERS_PER_REPORT));
+        let (foreign, others): (Vec<_>, Vec<_>) = unconnected.partition(|(_, neighbour)| neighbour.is_foreign);
+        let due = others.into_iter().chain(fastrand::choose_multiple(foreign, FOREIGN_PER_REPORT));
         due.filter_map(|(peer, neighbour)| report(peer, neighbour)).collect()
     }
 
@@ -109,7 +108,7 @@ impl Neighbours {
     /// peer is alive, and that the network blocks connections to it.
     pub(super) fn on_dial_failed(&mut self, now: Instant, peer: &Libp2pId, failure: &DialFailure) -> Option<Name> {
         let neighbour = self.peers.get_mut(peer)?;
-        neighbour.is_stranger = matches!(failure, DialFailure::NotThisMesh | DialFailure::Handshake(_));
+        neighbour.is_foreign = matches!(failure, DialFailure::NotThisMesh | DialFailure::Handshake(_));
         if !matches!(failure, DialFailure::Unreachable(_) | DialFailure::TimedOut) || now < self.reconfirm_at {
             return None;
         }
@@ -168,7 +167,7 @@ mod tests {
         assert!(at_once.starts_with(&[0, 1, 2, 3]) && at_once.len() < 100, "{at_once:?}");
         assert_eq!(neighbours.on_tick(now + REPORT_INTERVAL, |_| false).len(), 200);
         (1..200).for_each(|number| drop(neighbours.on_dial_failed(now, &peer(number), &DialFailure::NotThisMesh)));
-        assert_eq!(neighbours.on_tick(now + 2 * REPORT_INTERVAL, |_| false).len(), 1 + STRANGERS_PER_REPORT);
+        assert_eq!(neighbours.on_tick(now + 2 * REPORT_INTERVAL, |_| false).len(), 1 + FOREIGN_PER_REPORT);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use banyan_system::platform::{
 use super::{
     Multiaddr,
     interfaces::{Interface, default_sources, indexes_down, interfaces, source_for},
-    resolve::{Shape, ip_of},
+    resolve::{AddressParts, ip_of},
 };
 
 /// The quality of an interface. Smaller values are better.
@@ -164,7 +164,7 @@ impl NetworkPaths {
             // The peer runs on this machine.
             return Vec::new();
         }
-        let tcp = addresses.iter().filter(|address| Shape::of(address).is_ok_and(|shape| !shape.quic));
+        let tcp = addresses.iter().filter(|address| AddressParts::of(address).is_ok_and(|parts| !parts.quic));
         let tcp: Vec<(IpAddr, &Multiaddr)> = tcp.filter_map(|address| Some((ip_of(address)?, address))).collect();
         let used_place = tcp.iter().position(|(ip, _)| *ip == used_ip);
         let ranked = tcp.iter().enumerate().filter_map(|(place, (ip, address))| {

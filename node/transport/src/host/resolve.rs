@@ -50,10 +50,12 @@ pub fn parse_address(text: &str) -> Result<Multiaddr, AddressError> {
 /// [`AddressError`] with a one-line message.
 pub fn parse_listen_address(text: &str) -> Result<Multiaddr, AddressError> {
     let address = read(text).map_err(|reason| quote(text, reason))?;
-    match Shape::of(&address).map_err(|reason| quote(text, reason))? {
-        Shape { host: Name::Dns(..), .. } => Err(quote(text, "listen on an IP address, not on a name")),
-        Shape { peer: Some(_), .. } => Err(quote(text, "a listen address must not contain /p2p/")),
-        Shape { zone: Some(_), .. } => Err(quote(text, "listen on [::], which includes the addresses of all links")),
+    match AddressParts::of(&address).map_err(|reason| quote(text, reason))? {
+        AddressParts { host: Name::Dns(..), .. } => Err(quote(text, "listen on an IP address, not on a name")),
+        AddressParts { peer: Some(_), .. } => Err(quote(text, "a listen address must not contain /p2p/")),
+        AddressParts { zone: Some(_), .. } => {
+            Err(quote(text, "listen on [::], which includes the addresses of all links"))
+        }
         _ => Ok(address),
     }
 }
@@ -107,7 +109,7 @@ fn is_name(text: &str) -> bool {
 
 /// The parsed parts of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct AddressParts {
     pub(super) host: Name,
     /// The name or index of the interface that a link-local address belongs to.
     pub(super) zone: Option<String>,
@@ -129,7 +131,7 @@ pub(super) enum Family {
     V6,
 }
 
-impl Shape {
+impl AddressParts {
     /// Parses `address`. Fails if none of the transports supports it.
     pub(super) fn of(address: &Multiaddr) -> Result<Self, &'static str> {
         let mut parts = address.iter().peekable();
@@ -179,16 +181,16 @@ fn is_link_local(host: &Name) -> bool {
 }
 
 /// Checks that an address can be dialled at all.
-pub(super) fn dialable(address: &Multiaddr) -> Result<Shape, &'static str> {
-    let shape = Shape::of(address)?;
-    if shape.port == 0 {
+pub(super) fn dialable(address: &Multiaddr) -> Result<AddressParts, &'static str> {
+    let parts = AddressParts::of(address)?;
+    if parts.port == 0 {
         return Err("port 0 cannot be dialled");
     }
-    match &shape.host {
+    match &parts.host {
         Name::Ip(ip) if ip.is_unspecified() => Err("0.0.0.0 and :: cannot be dialled"),
         Name::Ip(ip) if ip.is_multicast() => Err("a multicast address cannot be dialled"),
-        host if shape.quic && is_link_local(host) => Err("link-local addresses are dialled over TCP only"),
-        _ => Ok(shape),
+        host if parts.quic && is_link_local(host) => Err("link-local addresses are dialled over TCP only"),
+        _ => Ok(parts),
     }
 }
 
@@ -208,7 +210,7 @@ pub(super) fn unzoned(address: &Multiaddr) -> Multiaddr {
 
 /// The IP address in `address`, if it has one.
 pub(super) fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
-    match Shape::of(address).ok()?.host {
+    match AddressParts::of(address).ok()?.host {
         Name::Ip(ip) => Some(ip.to_canonical()),
         Name::Dns(..) => None,
     }
@@ -216,7 +218,7 @@ pub(super) fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
 
 /// Whether the address leads to the machine itself.
 pub(super) fn is_loopback(address: &Multiaddr) -> bool {
-    matches!(Shape::of(address), Ok(Shape { host: Name::Ip(ip), .. }) if ip.is_loopback())
+    matches!(AddressParts::of(address), Ok(AddressParts { host: Name::Ip(ip), .. }) if ip.is_loopback())
 }
 
 /// Resolves names to IP addresses. A link-local address without a zone becomes one address for each interface. Unusable
@@ -233,15 +235,15 @@ pub async fn resolve_all(address: Multiaddr, ips_max: usize) -> Vec<Multiaddr> {
 async fn resolve_at_most(addresses: Vec<Multiaddr>, ips_max: usize) -> (Vec<Multiaddr>, Option<String>) {
     let (mut resolved, mut reason) = (Vec::new(), None);
     for address in addresses.into_iter().take(ADDRESSES_MAX) {
-        let shape = match dialable(&address) {
-            Ok(shape) => shape,
+        let parts = match dialable(&address) {
+            Ok(parts) => parts,
             Err(error) => {
                 reason = Some(format!("{address}: {error}"));
                 continue;
             }
         };
-        let Name::Dns(name, family) = &shape.host else {
-            if shape.zone.is_none() && is_link_local(&shape.host) {
+        let Name::Dns(name, family) = &parts.host else {
+            if parts.zone.is_none() && is_link_local(&parts.host) {
                 let zones = interfaces::link_zones().into_iter().take(IPS_PER_NAME_MAX);
                 resolved
                     .extend(zones.map(|zone| [Protocol::Ip6zone(zone.into())].into_iter().chain(&address).collect()));
@@ -250,7 +252,7 @@ async fn resolve_at_most(addresses: Vec<Multiaddr>, ips_max: usize) -> (Vec<Mult
             }
             continue;
         };
-        match tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((name.as_str(), shape.port))).await {
+        match tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((name.as_str(), parts.port))).await {
             Ok(Ok(found)) => {
                 let ips = found.map(|found| found.ip()).filter(|ip| match family {
                     Family::Any => true,
@@ -258,7 +260,7 @@ async fn resolve_at_most(addresses: Vec<Multiaddr>, ips_max: usize) -> (Vec<Mult
                     Family::V6 => ip.is_ipv6(),
                 });
                 let before = resolved.len();
-                resolved.extend(ips.take(ips_max).map(|ip| shape.at(ip)).filter(|address| dialable(address).is_ok()));
+                resolved.extend(ips.take(ips_max).map(|ip| parts.at(ip)).filter(|address| dialable(address).is_ok()));
                 if resolved.len() == before {
                     reason = Some(format!("{name} has no usable address"));
                 }

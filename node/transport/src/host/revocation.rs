@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     HostConfig, Stream,
     authenticator::{self, Authenticator},
-    handler::{Bulk, Reply},
+    handler::{Bulk, StreamRequest},
     rechecks::{Action, PROOF_TIMEOUT, Rechecks},
     swarm::Driver,
 };
@@ -95,7 +95,7 @@ impl Revocation {
     }
 
     /// Starts to ask for a proof. Returns the request for the stream, which is to be opened on `connection`.
-    fn ask(&mut self, connection: ConnectionId, peer: PeerId) -> Reply {
+    fn ask(&mut self, connection: ConnectionId, peer: PeerId) -> StreamRequest {
         let (answer, opened) = oneshot::channel();
         let (authenticator, binding) = (self.authenticator.clone(), authenticator::binding(&self.mesh, self.me, peer));
         let exchange = async move {
@@ -103,7 +103,7 @@ impl Revocation {
             authenticator.request_proof(&mut stream, binding).await.ok()
         };
         self.exchanges.spawn(async move { Some((connection, timeout(PROOF_TIMEOUT, exchange).await.unwrap_or(None))) });
-        Reply { bulk: Bulk::Admission, answer }
+        StreamRequest { bulk: Bulk::Admission, answer }
     }
 }
 

@@ -39,7 +39,7 @@ use super::{
     ids::{self, Libp2pId},
     listen,
     mdns::Mdns,
-    moving::{Attempts, Successor},
+    moving::{Attempts, Replacement},
     network_paths::NetworkPaths,
     resolve,
     revocation::Revocation,
@@ -71,12 +71,12 @@ pub(super) struct Driver {
     pub(super) lookups: JoinSet<(DialId, Vec<Multiaddr>, Option<String>)>,
     pub(super) own: OwnAddresses,
     pub(super) circuits: Circuits,
-    /// The data connections, indexed by [`Bulk::carrier`].
-    pub(super) data: [DataConnections; Bulk::CARRIERS],
+    /// The data connections, indexed by [`Bulk::class`].
+    pub(super) data: [DataConnections; Bulk::CLASSES],
     /// Connections with a control stream.
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections that carry bulk streams and no control stream.
-    carriers: BTreeMap<ConnectionId, PeerId>,
+    data_connections: BTreeMap<ConnectionId, PeerId>,
     /// Connections that were dialled for [`Purpose::Identify`] and are established. Each is closed when the peer's
     /// identify message arrives.
     identified: BTreeSet<ConnectionId>,
@@ -88,7 +88,7 @@ pub(super) struct Driver {
     /// The backoff state of each data connection for which a better network path was dialled.
     pub(super) moves: BTreeMap<ConnectionId, Attempts>,
     /// Replacement connections on a better network path. Each stays here until the peer has accepted it.
-    pub(super) successors: BTreeMap<ConnectionId, Successor>,
+    pub(super) replacements: BTreeMap<ConnectionId, Replacement>,
     /// The local address of each incoming connection.
     reached: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) discovery: Discovery,
@@ -139,13 +139,13 @@ impl Driver {
             circuits,
             data: Default::default(),
             links: BTreeMap::new(),
-            carriers: BTreeMap::new(),
+            data_connections: BTreeMap::new(),
             identified: BTreeSet::new(),
             remotes: BTreeMap::new(),
             network_paths: NetworkPaths::read(),
             paths_read_at: now,
             moves: BTreeMap::new(),
-            successors: BTreeMap::new(),
+            replacements: BTreeMap::new(),
             reached: BTreeMap::new(),
             discovery,
             failed_incoming: 0,
@@ -272,7 +272,7 @@ impl Driver {
                     if self.identified.remove(connection_id) {
                         self.swarm.close_connection(*connection_id);
                     }
-                    self.on_successor_accepted(*connection_id);
+                    self.on_replacement_accepted(*connection_id);
                 }
                 self.discovery.on_identify(event, &self.remotes);
             }
@@ -349,14 +349,14 @@ impl Driver {
                     let _ = reply.send(Ok(peer));
                 }
             }
-            Some(Purpose::Move(successor)) => {
-                self.carriers.insert(connection, successor.peer);
-                self.successors.insert(connection, successor);
+            Some(Purpose::Move(replacement)) => {
+                self.data_connections.insert(connection, replacement.peer);
+                self.replacements.insert(connection, replacement);
             }
-            Some(Purpose::Data { peer: wanted, carrier }) => {
+            Some(Purpose::Data { peer: wanted, class }) => {
                 debug_assert_eq!(ids::from_libp2p(peer), Some(wanted), "the swarm checks the peer of a dial");
-                self.carriers.insert(connection, wanted);
-                for reply in self.data[carrier].connected(Instant::now(), wanted, connection) {
+                self.data_connections.insert(connection, wanted);
+                for reply in self.data[class].connected(Instant::now(), wanted, connection) {
                     self.open_on(wanted, connection, reply);
                 }
             }
@@ -396,12 +396,12 @@ impl Driver {
                     Bulk::Circuit => HostEvent::Circuit { peer, stream },
                 };
                 if !self.links.contains_key(&connection) {
-                    self.carriers.insert(connection, peer);
+                    self.data_connections.insert(connection, peer);
                 }
                 self.outbox.push_back(event);
             }
             // Assume that the connection is dead: a working connection would have negotiated the stream within the timeout.
-            Event::BulkTimedOut if self.carriers.contains_key(&connection) => {
+            Event::BulkTimedOut if self.data_connections.contains_key(&connection) => {
                 self.swarm.close_connection(connection);
             }
             Event::BulkTimedOut => {}
@@ -412,17 +412,17 @@ impl Driver {
         self.remotes.remove(&connection);
         self.revocation.on_closed(connection);
         self.moves.remove(&connection);
-        self.successors.remove(&connection);
+        self.replacements.remove(&connection);
         self.identified.remove(&connection);
         self.reached.remove(&connection);
         let Some(peer) = ids::from_libp2p(peer) else { return };
         self.data.iter_mut().for_each(|data| data.closed(Instant::now(), peer, connection));
-        self.carriers.remove(&connection);
+        self.data_connections.remove(&connection);
         if self.links.remove(&connection).is_some() {
             self.discovery.on_links(self.links.len());
             self.outbox.push_back(HostEvent::LinkClosed { peer, connection });
             if !self.links.values().any(|other| *other == peer) {
-                self.close_carriers(peer);
+                self.close_data_connections(peer);
             }
         }
         let cause = cause.unwrap_or_else(|| "the connection was closed".into());
@@ -431,9 +431,9 @@ impl Driver {
 
     /// Closes the bulk connections to `peer` when its link ends. After a network failure, new streams on those
     /// connections would hang until TCP's next retransmission, which can be long after the peer is back.
-    fn close_carriers(&mut self, peer: PeerId) {
+    fn close_data_connections(&mut self, peer: PeerId) {
         self.data.iter_mut().for_each(|data| data.forget(&peer));
-        for (connection, _) in self.carriers.iter().filter(|(_, other)| **other == peer) {
+        for (connection, _) in self.data_connections.iter().filter(|(_, other)| **other == peer) {
             self.swarm.close_connection(*connection);
         }
     }

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 
 use super::{
     interfaces,
-    resolve::{Name, Shape},
+    resolve::{AddressParts, Name},
     transport::DIAL_TIMEOUT,
 };
 
@@ -62,7 +62,8 @@ async fn with_dial_timeout<T>(connect: impl Future<Output = io::Result<T>>) -> i
 
 /// The socket address for an address with a zone. `None` if it has no zone.
 fn zoned(address: &Multiaddr) -> Option<io::Result<SocketAddr>> {
-    let Ok(Shape { host: Name::Ip(IpAddr::V6(ip)), zone: Some(zone), port, quic: false, .. }) = Shape::of(address)
+    let Ok(AddressParts { host: Name::Ip(IpAddr::V6(ip)), zone: Some(zone), port, quic: false, .. }) =
+        AddressParts::of(address)
     else {
         return None;
     };

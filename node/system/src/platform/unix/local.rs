@@ -80,23 +80,23 @@ pub async fn connect(path: &Path) -> io::Result<Stream> {
 pub struct Socket {
     path: PathBuf,
     group: Option<u32>,
-    places: Mutex<Places>,
+    endpoints: Mutex<Endpoints>,
 }
 
 /// The paths at which a socket listens.
 #[derive(Debug)]
-struct Places {
-    home: Place,
+struct Endpoints {
+    primary: Endpoint,
     /// Whether `home` was in the default folder when it was bound.
     is_default: bool,
     /// A second listener at the current default path, if `home` was the default and no longer is.
-    stand_in: Option<Place>,
+    secondary: Option<Endpoint>,
     next_check: Instant,
 }
 
 /// One path of a socket.
 #[derive(Debug)]
-struct Place {
+struct Endpoint {
     path: PathBuf,
     /// Whether the path's folder is the node's own, so that the node may make it again.
     owns_folder: bool,
@@ -152,21 +152,22 @@ impl Socket {
         let is_default = folder == current_default_folder();
         let owns_folder = is_default || !folder.is_dir();
         let bound = Bound::new(path, group, LOCK_TRIES)?;
-        let home = Place { path: path.to_owned(), owns_folder, group, seen: Some(bound.file.id), bound: Some(bound) };
-        let places = Places { home, is_default, stand_in: None, next_check: Instant::now() + CHECK_INTERVAL };
-        Ok(Self { path: path.to_owned(), group, places: Mutex::new(places) })
+        let primary =
+            Endpoint { path: path.to_owned(), owns_folder, group, seen: Some(bound.file.id), bound: Some(bound) };
+        let endpoints = Endpoints { primary, is_default, secondary: None, next_check: Instant::now() + CHECK_INTERVAL };
+        Ok(Self { path: path.to_owned(), group, endpoints: Mutex::new(endpoints) })
     }
 
     /// The next connection. Binds the socket again meanwhile if its file is removed. Cancel-safe.
     pub(crate) async fn accept(&self) -> io::Result<Stream> {
-        let mut places = self.places.lock().await;
+        let mut endpoints = self.endpoints.lock().await;
         loop {
             tokio::select! {
-                accepted = accept_at(Some(&places.home)) => return accepted,
-                accepted = accept_at(places.stand_in.as_ref()) => return accepted,
-                () = sleep_until(places.next_check) => {}
+                accepted = accept_at(Some(&endpoints.primary)) => return accepted,
+                accepted = accept_at(endpoints.secondary.as_ref()) => return accepted,
+                () = sleep_until(endpoints.next_check) => {}
             }
-            places.check(&current_default_folder());
+            endpoints.check(&current_default_folder());
         }
     }
 
@@ -196,30 +197,31 @@ pub fn is_owner(socket: &Socket, stream: &Stream) -> bool {
     socket.group.is_none() || stream.peer_cred().is_ok_and(|peer| [ROOT, super::users::own()].contains(&peer.uid()))
 }
 
-async fn accept_at(place: Option<&Place>) -> io::Result<Stream> {
-    match place.and_then(|place| place.bound.as_ref()) {
+async fn accept_at(endpoint: Option<&Endpoint>) -> io::Result<Stream> {
+    match endpoint.and_then(|endpoint| endpoint.bound.as_ref()) {
         Some(bound) => Ok(bound.listener.accept().await?.0),
         None => pending().await,
     }
 }
 
-impl Places {
+impl Endpoints {
     /// Binds the paths whose files are missing. `default_folder` is where commands look for sockets now.
     fn check(&mut self, default_folder: &Path) {
         self.next_check = Instant::now() + CHECK_INTERVAL;
-        self.home.check();
-        let default = default_folder.join(self.home.path.file_name().unwrap_or_default());
-        if !self.is_default || default == self.home.path {
-            self.stand_in = None;
+        self.primary.check();
+        let default = default_folder.join(self.primary.path.file_name().unwrap_or_default());
+        if !self.is_default || default == self.primary.path {
+            self.secondary = None;
             return;
         }
-        self.stand_in.take_if(|place| place.path != default);
-        let place = Place { path: default, owns_folder: true, group: self.home.group, bound: None, seen: None };
-        self.stand_in.get_or_insert(place).check();
+        self.secondary.take_if(|endpoint| endpoint.path != default);
+        let endpoint =
+            Endpoint { path: default, owns_folder: true, group: self.primary.group, bound: None, seen: None };
+        self.secondary.get_or_insert(endpoint).check();
     }
 }
 
-impl Place {
+impl Endpoint {
     /// Binds the path if its file is missing or new. The socket of another node that runs is left alone.
     fn check(&mut self) {
         let found = file_id(&self.path).ok();
@@ -353,12 +355,12 @@ mod tests {
     async fn socket_of_a_group_stays_open_beside_a_private_one_and_when_it_is_bound_again() {
         let folder = folder();
         let path = folder.path().join("banyan/lab.sock");
-        let mut places =
-            bind_for_group(&path, rustix::process::getegid().as_raw()).expect("it is free").places.into_inner();
+        let mut endpoints =
+            bind_for_group(&path, rustix::process::getegid().as_raw()).expect("it is free").endpoints.into_inner();
         let _private = Socket::bind(&path.with_file_name("other.sock")).expect("it is free");
         assert_eq!((mode(&path), mode(folder_of(&path))), (0o660, 0o711));
         fs::remove_dir_all(folder_of(&path)).expect("removes");
-        places.check(folder.path());
+        endpoints.check(folder.path());
         assert_eq!((mode(&path), mode(folder_of(&path))), (0o660, 0o711));
     }
 
@@ -418,30 +420,30 @@ mod tests {
     async fn default_socket_follows_a_logout_and_a_login() {
         let folder = folder();
         let (runtime, fallback) = (folder.path().join("run"), folder.path().join("banyan-7"));
-        let (home, stand_in) = (runtime.join("banyan/lab.sock"), fallback.join("lab.sock"));
-        let mut places = Socket::bind(&home).expect("it is free").places.into_inner();
-        places.is_default = true;
+        let (primary, secondary) = (runtime.join("banyan/lab.sock"), fallback.join("lab.sock"));
+        let mut endpoints = Socket::bind(&primary).expect("it is free").endpoints.into_inner();
+        endpoints.is_default = true;
         fs::remove_dir_all(&runtime).expect("removes");
-        places.check(&fallback);
+        endpoints.check(&fallback);
         assert!(!runtime.exists(), "the runtime folder is the system's");
-        assert!(connect(&stand_in).await.is_ok());
+        assert!(connect(&secondary).await.is_ok());
         fs::create_dir(&runtime).expect("makes");
-        places.check(folder_of(&home));
-        assert!(connect(&home).await.is_ok());
-        assert!(!stand_in.exists());
+        endpoints.check(folder_of(&primary));
+        assert!(connect(&primary).await.is_ok());
+        assert!(!secondary.exists());
     }
 
     #[tokio::test]
     async fn path_is_taken_back_only_when_a_successor_has_left_it() {
         let folder = folder();
         let path = folder.path().join("lab.sock");
-        let mut places = Socket::bind(&path).expect("it is free").places.into_inner();
+        let mut endpoints = Socket::bind(&path).expect("it is free").endpoints.into_inner();
         fs::remove_file(&path).expect("removes");
         let successor = Socket::bind(&path).expect("it is free again");
-        places.check(folder.path());
-        assert!(places.home.bound.is_none());
+        endpoints.check(folder.path());
+        assert!(endpoints.primary.bound.is_none());
         drop(successor);
-        places.check(folder.path());
+        endpoints.check(folder.path());
         assert!(connect(&path).await.is_ok());
     }
 

@@ -9,7 +9,7 @@ use libp2p::{Multiaddr, multiaddr::Protocol};
 use super::super::{
     ids::Libp2pId,
     interfaces::{Interface, Subnet, is_link_local_v6},
-    resolve::{self, ADDRESSES_MAX, Name, Shape},
+    resolve::{self, ADDRESSES_MAX, AddressParts, Name},
 };
 
 /// The key of an address in a TXT record.
@@ -18,7 +18,7 @@ const KEY: &str = "dnsaddr=";
 /// The mDNS records to announce on `interface`. The same records are sent over IPv4 and IPv6, because some caches merge both.
 pub(super) fn offer(me: &Libp2pId, listening: &[Multiaddr], interface: &Interface) -> Offer {
     let here = listening.iter().filter_map(|address| {
-        let Ok(Shape { host: Name::Ip(ip), quic, port, .. }) = resolve::dialable(address) else { return None };
+        let Ok(AddressParts { host: Name::Ip(ip), quic, port, .. }) = resolve::dialable(address) else { return None };
         interface.ips().any(|own| own == ip).then_some((quic, ip, port, address))
     });
     // TCP before QUIC, IPv4 before IPv6. The order matters because the end of the list may not fit into the packet.
@@ -41,7 +41,9 @@ pub(super) fn parse_record(
 ) -> Option<(Libp2pId, Vec<Multiaddr>)> {
     let claimed = texts.iter().filter_map(|text| {
         let address: Multiaddr = text.strip_prefix(KEY)?.parse().ok()?;
-        let Ok(Shape { host: Name::Ip(ip), zone: None, peer, .. }) = resolve::dialable(&address) else { return None };
+        let Ok(AddressParts { host: Name::Ip(ip), zone: None, peer, .. }) = resolve::dialable(&address) else {
+            return None;
+        };
         Some((peer?, ip, resolve::bare(&address)))
     });
     let claimed: Vec<_> = claimed.take(ADDRESSES_MAX).collect();
