@@ -1,6 +1,7 @@
 //! The protocols of a Banyan node as sans-IO state machines, without sockets, files or clocks.
 //!
-//! Programs depend on `banyan-node`, which re-exports these modules under the same names.
+//! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any
+//! release.
 
 pub mod admission;
 mod batch;

@@ -1,8 +1,8 @@
-//! Durations as numbers, for views and messages.
+//! Durations as numbers, for the API's JSON and for messages.
 
 use std::time::{Duration, Instant};
 
-/// A duration as views show it: milliseconds with three decimals.
+/// A duration as the API shows it: milliseconds with three decimals.
 pub fn ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e6).round() / 1e3
 }

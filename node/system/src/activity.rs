@@ -1,4 +1,4 @@
-//! Lock-free timestamps and stopwatches that data tasks write and the core task reads.
+//! Lock-free timestamps and stopwatches that the tasks which move data write, and the node's main task reads.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},

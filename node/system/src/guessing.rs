@@ -1,4 +1,4 @@
-//! The delay by which all ports slow down the brute-force guessing of passwords and keys.
+//! The delay by which the HTTP, RTSP, RTMP and MQTT ports slow down the brute-force guessing of passwords and keys.
 
 use std::time::Duration;
 

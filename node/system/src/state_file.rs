@@ -154,7 +154,7 @@ impl StateFile {
     /// Sets a copy of a damaged log aside. The log stays, so that its readable part is there until a new file has replaced it.
     /// It must not be appended to before that, since the copy may be a link.
     pub fn set_copy_aside(&self, reason: &dyn Display) {
-        // An earlier start may have met the same file.
+        // An earlier start may have copied the same file already.
         let copy = match copies(&self.path).find(|copy| look_alike(copy, &self.path)) {
             Some(copy) => copy,
             None => copy_path(&self.path),

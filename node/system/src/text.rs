@@ -7,8 +7,8 @@ use percent_encoding::percent_decode_str;
 /// Maximum edit distance between a misspelt word and the suggested one.
 const TYPOS_MAX: usize = 3;
 
-/// Removes a file's byte-order mark, and converts the file to UTF-8 if that mark says UTF-16. Other bytes stay as they are.
-/// `None` if the UTF-16 is invalid.
+/// Removes a file's byte-order mark, and converts the file to UTF-8 if that mark says UTF-16. Other bytes stay as they are,
+/// since a list of paths need not be text. `None` if the UTF-16 is invalid.
 pub fn to_utf8(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest),

@@ -1,4 +1,5 @@
-//! The details of an established link, for the subsystems that use it.
+//! The details of an established link (the connection that carries the control messages to a peer), for the parts of a node
+//! that open their own streams to that peer.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -10,7 +11,7 @@ use crate::host::Multiaddr;
 /// A link that is up.
 #[derive(Debug)]
 pub struct LinkInfo {
-    /// The addresses in the peer's row.
+    /// The addresses that the peer advertises.
     pub addresses: Vec<Multiaddr>,
     /// When the peer was last heard on the link.
     pub activity: Arc<Activity>,

@@ -1,4 +1,4 @@
-//! A leaky-bucket rate limit on failed admissions: a host that fails too often is ignored for a while.
+//! A leaky-bucket rate limit on failed admission handshakes: a host that fails too often is ignored for a while.
 
 use std::{
     collections::BTreeMap,

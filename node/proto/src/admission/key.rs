@@ -14,7 +14,7 @@ const CHECK_BYTES: usize = 4;
 #[derive(Clone, PartialEq, Eq)]
 pub struct MeshKey([u8; 32]);
 
-/// The public name of a key: eight hexadecimal digits.
+/// A short hash by which lists and logs name a key without revealing it: eight hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(pub u32);
 

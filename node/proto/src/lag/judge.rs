@@ -1,4 +1,8 @@
-//! Computes each member's lag from the answers to a lag inquiry (a mesh-wide query), and finds those that block the publisher.
+//! Computes the lag of each member of a track (a node that subscribes to it or relays it), and finds those that block the
+//! publisher.
+//!
+//! The input is the answers to a mesh-wide query. Each holds a [`Gauge`], a node's report of its own progress. A node that
+//! sends none is judged by its *claim*: the position that it has last acknowledged to its parent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +21,7 @@ use crate::{
     },
 };
 
-/// A member of the tree, as the asker's table shows it.
+/// A member of the tree, as the asking node's peer table shows it.
 #[derive(Debug, Clone)]
 pub(super) struct Member {
     pub(super) name: PeerName,
@@ -29,7 +33,7 @@ pub(super) struct Member {
 pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) -> Lag {
     let place = |peer: &PeerId, parent: Option<PeerId>| Member { name: inspect::name(mesh, peer), parent };
     let mut places = BTreeMap::new();
-    // Rows may omit the track, so a peer that has sent a gauge counts as a member too.
+    // A peer's entry in the gossiped peer table may omit the track, so a peer that has sent a gauge counts as a member too.
     for (peer, statement) in &answers.statements {
         if statement.gauge.is_some() && mesh.allows(Right::Subscribe, track, peer) {
             places.insert(*peer, place(peer, None));
@@ -142,8 +146,8 @@ impl Findings<'_> {
         age
     }
 
-    /// Whether the publisher waits, and a reader at `position` lacks at least half of the window. A reader behind the stable
-    /// mark has lost its claim.
+    /// Whether the publisher waits, and a reader at `position` lacks at least half of the window. Nobody waits for a reader
+    /// behind the stable mark, the id below which all others have consumed everything.
     fn is_waited_for(&self, position: u64) -> bool {
         self.head.stable.is_some_and(|stable| position >= stable)
             && self.fills_window(self.head.received.saturating_sub(position))
@@ -199,7 +203,7 @@ impl Findings<'_> {
         }
     }
 
-    /// All members above any of `peers`. A stale table may show a cycle.
+    /// All members above any of `peers`. A stale peer table may show a cycle.
     fn ancestors(&self, peers: &BTreeSet<PeerId>) -> BTreeSet<PeerId> {
         let mut found = BTreeSet::new();
         for mut peer in peers.iter().copied() {

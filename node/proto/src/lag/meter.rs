@@ -1,4 +1,6 @@
-//! A node's measurement of its own subscribers.
+//! Measures how far a node's own subscribers are behind, and fills in the node's lag report (a [`Gauge`]).
+//!
+//! Objects wait in the track's ring buffer. A subscriber has a *claim* if the publisher of a reliable track waits for it.
 
 use std::{
     collections::BTreeMap,

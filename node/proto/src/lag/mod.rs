@@ -1,4 +1,5 @@
-//! Lag monitoring: how far each member of a track is behind, and which one causes backpressure on a reliable track.
+//! Lag monitoring: how far each member of a track (a node that subscribes to it or relays it) is behind, and which one causes
+//! backpressure on a reliable track.
 //!
 //! Acknowledgements are a minimum over a subtree, so the origin cannot tell a stuck subscriber from the relays above it. Each
 //! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry (a mesh-wide query)
@@ -24,7 +25,7 @@ use timeline::Timeline;
 /// A backlog or a silence is reported once it has lasted this long. The wait for a lost child, and the repair after it, are
 /// shorter.
 pub(crate) const REPORT_AFTER: Duration = Duration::from_secs(3);
-/// Maximum number of children's claims in a gauge.
+/// Maximum number of children's claims (acknowledged positions) in a gauge.
 const CLAIMS_MAX: usize = 5;
 
 /// How a subscriber copes with the objects at its node, from best to worst.
@@ -35,7 +36,7 @@ enum Pace {
     KeepsUp,
     /// The subscriber was cut off from a reliable track.
     CutOff,
-    /// The subscriber never runs out of objects, but reads a ring's worth within a second. At full speed some part of the
+    /// The subscriber never runs out of objects, but reads a full ring buffer within a second. At full speed some part of the
     /// path has to be the bottleneck, so this alone is no fault.
     Busy,
     /// The subscriber never runs out of objects, and reads more slowly than that.
@@ -44,7 +45,7 @@ enum Pace {
     Stalled,
 }
 
-/// One node's progress in one publication. Between nodes, all figures are unverified.
+/// One node's report of its progress in one publication. Between nodes, all figures are unverified.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauge {
     /// The id after the newest complete object at the node.
@@ -66,7 +67,7 @@ pub struct Gauge {
     /// Whether the node's publisher keeps waiting for readers.
     pub publisher_waits: bool,
     subscribers: u64,
-    /// Whether a durable subscriber is behind, and not reading this publication's ring.
+    /// Whether a durable subscriber is behind, and not reading this publication's ring buffer.
     catches_up: bool,
     /// The worst pace among the subscribers.
     pace: Pace,

@@ -1,4 +1,5 @@
-//! The ages of a publication's objects, sampled on an exponential scale. Clocks of different nodes are never compared.
+//! The ages of the objects in a track's ring buffer, sampled on an exponential scale. It turns a lag in objects into a lag in
+//! time, without comparing the clocks of different nodes.
 
 use std::time::{Duration, Instant};
 

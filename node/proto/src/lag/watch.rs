@@ -1,4 +1,5 @@
-//! Detects lasting backpressure at the origin: when to ask the mesh which member blocks a reliable track, and when to warn.
+//! Detects lasting backpressure at the publisher of a reliable track, and decides when to ask the mesh which node causes it (an
+//! *inquiry*), and when to warn. A *holder* is a node that holds up the publisher.
 
 use std::{
     collections::BTreeMap,
@@ -18,11 +19,11 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_PER_PEER: Duration = Duration::from_millis(20);
 /// The pause doubles up to this factor while objects flow and no member is the cause, as with any file at full speed.
 const PAUSE_FACTOR_MAX: u32 = 4;
-/// Maximum number of members that are named at once for holding up one track.
+/// Maximum number of members that are reported at once as holding up one track.
 const HOLDERS_MAX: usize = 8;
-/// A member is named again after this time.
+/// The warning about a member is repeated after this time.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of members that are named within [`REMINDER_INTERVAL`].
+/// Maximum number of members that are warned about within [`REMINDER_INTERVAL`].
 const REMINDERS_MAX: usize = 64;
 
 /// The state of a publication at the start of a period.
@@ -52,7 +53,7 @@ pub struct HoldupWatch {
 
 impl HoldupWatch {
     /// Takes a sample; `blocked` is the total time for which the publisher has been blocked. Call it several times a second
-    /// while objects are not stable.
+    /// while some subscriber has not consumed everything.
     pub fn sample(&mut self, now: Instant, track: &Track, blocked: Duration) {
         if !track.is_origin() || track.mode() == Mode::Live {
             return;
@@ -117,12 +118,12 @@ impl HoldupWatch {
 /// Limits the warnings about members that block a track to one a minute for each member.
 #[derive(Debug, Default)]
 pub struct Reminders {
-    /// When each member was last named, by its id.
+    /// The time of the last warning about each member, by its id.
     named_at: BTreeMap<String, Instant>,
 }
 
 impl Reminders {
-    /// Whether `member` is to be named now. If so, that is recorded.
+    /// Whether a warning about `member` is due. If so, that is recorded.
     pub fn is_due(&mut self, now: Instant, member: &MemberLag) -> bool {
         self.named_at.retain(|_, at| now.saturating_duration_since(*at) < REMINDER_INTERVAL);
         if self.named_at.len() >= REMINDERS_MAX || self.named_at.contains_key(&member.peer_id) {

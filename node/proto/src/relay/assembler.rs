@@ -1,10 +1,10 @@
-//! Reassembly of objects from their chunks.
+//! Reassembly of objects from their chunks, the pieces of at most 64 KiB in which they travel.
 
 use bytes::Bytes;
 
 use super::frame::{self, Chunk};
 
-/// An object's payload as the pieces in which a ring holds it. All readers of the object share that memory.
+/// An object's payload as the pieces in which the track's ring buffer holds it. All readers of the object share that memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rope {
     /// Most objects have one piece, which then needs no allocation.

@@ -1,7 +1,9 @@
-//! The delay from publishing an object until it is stable (consumed by all subscribers), sampled for the [window](super::window).
+//! The delay from publishing an object until it is stable (consumed by all subscribers), sampled for the
+//! [congestion window](super::window).
 //!
-//! On a long chain objects travel in bursts. The first object of a burst meets empty links, and may take a third of the usual
-//! time. A single sample per round would make that the minimum delay, and keep the window too small. So samples are averaged.
+//! On a long chain of relays, objects travel in bursts. The first object of a burst meets empty links, and may take a third of
+//! the usual time. A single sample per round trip would make that the minimum delay, and keep the window too small. So samples
+//! are averaged.
 
 use std::{
     collections::VecDeque,

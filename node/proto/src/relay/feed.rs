@@ -1,4 +1,8 @@
-//! The parent's side of a data stream: sends frames to a child and receives its acknowledgements.
+//! The parent's side of a data stream (a *feed*): sends frames from the track's ring buffer to a child, and receives its
+//! acknowledgements.
+//!
+//! A *start point* is an object at which a late viewer can begin, such as a key frame; the *header* is what a player needs
+//! first.
 
 use std::time::Instant;
 
@@ -25,7 +29,7 @@ pub struct Feed {
     sent_start: Option<u64>,
     /// Whether `Frame::End` or `Frame::CutOff` has been sent.
     ended: bool,
-    /// Whether the child was told that the publication is suspended (*rests*).
+    /// Whether the child was told that the publication is suspended.
     sent_suspension: bool,
 }
 
@@ -80,8 +84,8 @@ impl Feed {
         if self.start.is_some() { 0 } else { usual }
     }
 
-    /// Passes the child's next frames to `send`, until `budget_bytes` is reached or none are left. The last frame or run may
-    /// exceed the budget. If any frames were produced, call again after writing them.
+    /// Passes the child's next frames to `send`, until `budget_bytes` is reached or none are left. The last frame, or batch of
+    /// small objects, may exceed the budget. If any frames were produced, call again after writing them.
     pub fn fill(&mut self, track: &mut Track, budget_bytes: usize, mut send: impl FnMut(Frame)) -> Filled {
         self.start.take().into_iter().for_each(&mut send);
         let (acked, mut bytes, mut cut_off) = (track.acked(), 0, false);
@@ -119,7 +123,8 @@ impl Feed {
             break;
         }
         self.send_start_point(track, &mut send);
-        // Send the stable mark only along with data: while a track is idle, no ring needs to evict.
+        // Send the stable mark (the id below which all subscribers have consumed everything) only along with data: while a
+        // track is idle, no ring needs to evict.
         if bytes > 0 && track.mode() == Mode::Reliable && track.announced_stable() > self.sent_stable {
             self.sent_stable = track.announced_stable();
             send(Frame::Stable(self.sent_stable));
@@ -127,7 +132,7 @@ impl Feed {
         Filled { cut_off, acked: track.acked() != acked }
     }
 
-    /// Whether the child waits for objects from the publisher's store, or for room in its own window.
+    /// Whether the child waits for objects from the publisher's copy on disk, or for room in its own window.
     fn is_behind(&self, track: &Track) -> bool {
         track.has_store() && track.reader_id(self.reader) < track.newest()
     }

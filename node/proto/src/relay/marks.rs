@@ -1,9 +1,9 @@
 //! Start points (random access points): the objects at which a reader may begin, and the header that must precede them.
 //!
-//! Most tracks can be read from any object on. A late viewer of a video needs the header of its container and a key
-//! frame. The publisher marks these objects ([`Mark`]). Every node keeps the header after the ring has evicted it, and
-//! tells its children of start points with [`Frame::Start`](super::Frame::Start),
-//! [`Frame::Header`](super::Frame::Header) and [`Frame::Mark`](super::Frame::Mark).
+//! Most tracks can be read from any object on. A late viewer of a video needs the header of its container and a key frame. The
+//! publisher marks these objects ([`Mark`]). Every node keeps the header after its ring buffer has evicted it, and tells its
+//! children of start points with [`Frame::Start`](super::Frame::Start), [`Frame::Header`](super::Frame::Header) and
+//! [`Frame::Mark`](super::Frame::Mark).
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -80,7 +80,7 @@ impl Header {
     }
 }
 
-/// The start points of one epoch of a track, and their headers.
+/// The start points of one publication, and their headers.
 #[derive(Debug, Default)]
 pub struct Marks {
     /// Start points with their headers, the oldest first.

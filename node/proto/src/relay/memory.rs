@@ -1,8 +1,9 @@
-//! Max-min fair sharing of memory among the rings of a node.
+//! Max-min fair sharing of memory among the ring buffers of a node, of which each track has one.
 //!
-//! Each ring keeps recent objects for late readers and repairs, up to [`RingConfig::bytes_max`]. With hundreds of tracks that
-//! would be gigabytes, so all rings together are limited to [`RINGS_BYTES_MAX`]. Above that, the largest rings shrink, those of
-//! live tracks first. A reliable track still keeps its unacknowledged objects; its publisher blocks sooner instead.
+//! Each ring keeps recent objects for late readers and for children that change their parent, up to [`RingConfig::bytes_max`].
+//! With hundreds of tracks that would be gigabytes, so all rings together are limited to [`RINGS_BYTES_MAX`]. Above that, the
+//! largest rings shrink, those of live tracks first. A reliable track still keeps its unacknowledged objects; its publisher
+//! blocks sooner instead.
 //!
 //! [`RingConfig::bytes_max`]: super::ring::RingConfig::bytes_max
 
@@ -64,8 +65,9 @@ impl Shares {
     }
 }
 
-/// The memory that each kept track may take beyond its share. `kept` is what each takes now, and `others` is the memory of
-/// the remaining tracks. Repairs need the ordinary share of `bytes_max`, so history gets only what those shares leave.
+/// The memory that each *kept* track (one with a retention) may take beyond its share. `kept` is what each takes now, and
+/// `others` is the memory of the remaining tracks. Repairs need the ordinary share of `bytes_max`, so history gets only what
+/// those shares leave.
 #[must_use]
 pub fn history_share(kept: &[usize], others: usize, bytes_max: usize, total_max: usize) -> usize {
     let ordinary: usize = kept.iter().map(|memory| bytes_max.min(*memory)).sum();

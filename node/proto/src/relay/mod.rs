@@ -1,9 +1,9 @@
-//! The relay of one track: frames, the ring, resume by id, de-duplication, acknowledgements.
+//! Forwarding one track at one node: frames, the ring buffer, resumption by object id, de-duplication, acknowledgements.
 //!
-//! A relay keeps the recent objects of a track in one [`Ring`](ring::Ring). The ring is the only queue: each child and each
-//! local subscriber is a cursor into it, so an object is stored once for all readers, and a stalled reader costs only its
-//! cursor. [`Track`] combines ring and readers, and explains how a reliable track avoids loss. The two ends of a data stream
-//! are a parent's [`Feed`] and a child's [`Pull`].
+//! A relay keeps the recent objects of a track in one ring buffer, a [`Ring`](ring::Ring). The ring is the only queue: each
+//! child and each local subscriber is a cursor into it, so an object is stored once for all readers, and a stalled reader costs
+//! only its cursor. [`Track`] combines ring and readers, and explains how a reliable track avoids loss. The two ends of a data
+//! stream are a parent's [`Feed`], which sends, and a child's [`Pull`], which receives.
 
 pub(crate) mod allowance;
 pub(crate) mod assembler;
@@ -50,7 +50,7 @@ pub enum Integrity {
     None,
 }
 
-/// The settings of a publication, which its origin signs in the announcement.
+/// The settings of a publication, which its origin signs in the announcement that tells the mesh of the track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Terms {
     /// How subscribers that cannot keep up are handled.

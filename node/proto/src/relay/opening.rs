@@ -1,4 +1,4 @@
-//! A child's first message on a data stream: the track, the ticket and the start.
+//! A child's first message on a data stream: which track it wants, the ticket that shows it was accepted, and where to start.
 
 use banyan_gossip::TrackName;
 use serde::{Deserialize, Serialize};
@@ -17,13 +17,13 @@ pub struct Opening {
     /// The number that the parent issued when it accepted the child; `None` opens a [fetch](super::history::Fetch).
     #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
-    /// The epoch that the child follows.
+    /// The epoch (the number of the publication) that the child wants.
     #[serde(rename = "e")]
     pub epoch: u64,
     /// The first object wanted.
     #[serde(rename = "f")]
     pub from: OpeningFrom,
-    /// The id after the last header object that the child has, or 0.
+    /// The id after the last object of the video header that the child has, or 0.
     #[serde(rename = "h")]
     pub header: u64,
 }

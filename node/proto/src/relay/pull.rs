@@ -1,4 +1,8 @@
-//! The child's side of a data stream: receives a parent's frames and schedules acknowledgements.
+//! The child's side of a data stream (a *pull*): writes a parent's frames into the track's ring buffer, and schedules
+//! acknowledgements.
+//!
+//! On a signed track, frames stay *unsealed* until a *seal* arrives: the origin's signature over a batch of them. An *epoch* is
+//! the number of a publication.
 
 use std::time::{Duration, Instant};
 
@@ -64,7 +68,7 @@ pub struct Begin {
     pub from: u64,
     /// The id after the newest object that the parent has begun to receive.
     pub newest: u64,
-    /// The first object for a late reader: the newest start point, or the next new object.
+    /// The first object for a late reader: the newest start point (such as a key frame), or the next new object.
     pub late: u64,
     /// How subscribers that cannot keep up are handled.
     pub mode: Mode,
@@ -112,7 +116,7 @@ impl Begin {
 #[derive(Debug)]
 pub struct Pull {
     ticket: u64,
-    /// The position of the stream's last chunk or run.
+    /// The position of the stream's last chunk, or batch of small objects.
     position: Option<Position>,
     /// The chunks that wait for a seal, on a signed track.
     unsealed: Option<Unsealed>,
@@ -121,7 +125,7 @@ pub struct Pull {
 }
 
 impl Pull {
-    /// Creates the state for a stream from the parent that issued `ticket`.
+    /// Creates the state for a stream from the parent that issued `ticket` when it accepted this node.
     #[must_use]
     pub const fn new(ticket: u64) -> Self {
         Self { ticket, position: None, unsealed: None, verified: None }

@@ -1,8 +1,8 @@
 //! Stream authentication by batch signatures: *seals* are the origin's signatures on a signed track.
 //!
-//! The origin signs its objects in *groups*. A [`Seal`] is a signature over the mesh, the track, the epoch, the group's
-//! first and end positions, and the BLAKE3 hash of all frames between. Each group is verified alone, so a reader may
-//! begin with any group and skip any; the positions show gaps.
+//! The origin signs its objects in *groups*. A [`Seal`] is a signature over the mesh, the track, the epoch (the publication's
+//! number), the group's first and end positions, and the BLAKE3 hash of all frames between. Each group is verified alone, so a
+//! reader may begin with any group and skip any; the positions show gaps.
 //!
 //! Relays pass frames on at once, but a seal only after verifying it. So a seal that does not fit its frames proves
 //! that the direct parent has forged data. A relay that has passed on frames without a valid seal retracts them
@@ -22,8 +22,8 @@ use super::{
 
 /// Maximum size of a group in bytes, headers included.
 pub const GROUP_BYTES_MAX: usize = 16 * (CHUNK_BYTES_MAX + HEADER_BYTES);
-/// Maximum unsealed bytes in flight or in a ring. At the limit a parent stops sending and the origin stops publishing. A child
-/// accepts one chunk beyond the limit.
+/// Maximum unsealed bytes in flight or in a track's ring buffer. At the limit a parent stops sending and the origin stops
+/// publishing. A child accepts one chunk beyond the limit.
 pub const TAIL_BYTES_MAX: usize = 2 * GROUP_BYTES_MAX;
 /// Maximum number of retractions that a parent may send between two seals.
 const RETRACTIONS_MAX: u32 = 16;

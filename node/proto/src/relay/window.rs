@@ -8,8 +8,8 @@
 //! If the delay does not fall with the window, the queue belongs to other traffic. The window then stops yielding, as in Copa's
 //! competitive mode, and leaves the sharing of the link to TCP.
 //!
-//! If nothing at all is consumed, the cause is a lost reader's claim rather than a queue. Then the window grows with time, so
-//! that the publisher keeps its pace and the other readers are not affected.
+//! If nothing at all is consumed, the cause is a lost reader that is still being waited for, rather than a queue. Then the
+//! window grows with time, so that the publisher keeps its pace and the other readers are not affected.
 //!
 //! An *extended* window may exceed its usual maximum, but only up to twice the path's bandwidth-delay product. So a long, fast
 //! path gets the memory, and a queue in front of a busy processor or a slow subscriber does not.
@@ -98,7 +98,7 @@ pub struct Window {
     /// The first object id and the start time of the current round.
     round: Option<(u64, Instant)>,
     delays: Delays,
-    /// When the stable mark last advanced, or when an object was last published with nothing else in flight.
+    /// When `stable` last advanced, or when an object was last published with nothing else in flight.
     progress_at: Option<Instant>,
     /// The id below which all readers have consumed everything.
     stable: u64,
@@ -208,8 +208,9 @@ impl Window {
         }
     }
 
-    /// Resets the minimum delay after a large change of levels. Only the end of a round counts: during a repair or a move the
-    /// height is wrong. Acknowledgements in flight can still end one round of a cut chain, so a fall must last for two.
+    /// Resets the minimum delay after a large change of levels. Only the end of a round counts: while nodes change their
+    /// parents, the tree's height is wrong. Acknowledgements in flight can still end one round of a cut chain, so a fall must
+    /// last for two.
     fn follow_levels(&mut self) {
         let levels = self.levels;
         let (fewer, more) = (levels.min(self.measured_levels), levels.max(self.measured_levels));

@@ -1,4 +1,4 @@
-//! Outgoing control frames.
+//! The outgoing control frames of the stream multiplexer: open, close, and flow-control credit (grants).
 
 use super::{
     CloseBehavior, Reliability, StreamId,

@@ -36,14 +36,14 @@ impl<K: Copy> Drr<K> {
         self.ring.push_back(Turn { key, quantum, deficit: 0, begun: false });
     }
 
-    /// Whether no queue is in the ring.
+    /// Whether no queue is scheduled.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ring.is_empty()
     }
 
-    /// The queue that sends next. `next_bytes` gives the size of a queue's next frame; on `None` the queue leaves the
-    /// ring and loses its deficit.
+    /// The queue that sends next. `next_bytes` gives the size of a queue's next frame; on `None` the queue leaves the rotation
+    /// and loses its deficit.
     pub fn next(&mut self, mut next_bytes: impl FnMut(K) -> Option<usize>) -> Option<K> {
         loop {
             let turn = self.ring.front_mut()?;

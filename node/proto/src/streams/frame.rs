@@ -24,8 +24,8 @@ const _: () = assert!(STREAMS_MAX == 1 << INDEX_BITS, "an index fills its bits")
 pub struct Channel(u32);
 
 impl Channel {
-    /// The channel for generation `life` of `index`, which is below [`STREAMS_MAX`]. The generation wraps around long
-    /// after both ends have forgotten its previous use.
+    /// The channel for this `generation` of `index`, which is below [`STREAMS_MAX`]. The generation wraps around long after
+    /// both ends have forgotten its previous use.
     #[expect(clippy::cast_possible_truncation, reason = "only the low bits fit")]
     pub(super) fn new(index: u16, generation: u64) -> Self {
         Self(((generation as u32) << INDEX_BITS) | u32::from(index))

@@ -1,4 +1,5 @@
-//! The handling of incoming frames.
+//! The stream multiplexer's handling of incoming frames. A *channel* is the sender's number for one direction of a stream, and
+//! a *key* is the local handle of a stream. Both include a generation, so that stale ones match nothing.
 
 use std::time::Instant;
 

@@ -4,9 +4,9 @@
 //! has an id that both ends agreed on beforehand. The first end to open the id creates the stream; the other opens the
 //! same id or accepts the stream. Messages travel in both directions.
 //!
-//! [`frame`] is the codec, `credit` does flow control, [`drr`] schedules the streams, and `stream` holds the two
-//! directions of one stream. Unlike a track of [`crate::relay`], whose ring many children read, a stream has one reader
-//! for each message.
+//! [`frame`] is the codec, `credit` does flow control, [`drr`] schedules the streams, and `stream` holds the two directions of
+//! one stream. Unlike a track of [`crate::relay`], whose ring buffer many children read, a stream has one reader for each
+//! message.
 
 mod control;
 mod credit;

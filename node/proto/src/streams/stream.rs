@@ -1,4 +1,4 @@
-//! The two directions of one stream.
+//! The sending and the receiving half of one multiplexed stream, with credit-based flow control.
 
 use std::{collections::VecDeque, time::Instant};
 

@@ -1,4 +1,4 @@
-//! A delay-based rate limiter for package uploads while the node relays live tracks, which have priority.
+//! A delay-based rate limiter for uploads of packages (shared files) while the node relays live tracks, which have priority.
 //!
 //! The sender of a live track reports how long its objects were queued for a child. A long delay cuts the rate of
 //! packages. Without delays the rate grows again, but only slowly near the rate at which the last delay occurred. This

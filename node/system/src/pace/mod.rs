@@ -1,4 +1,4 @@
-//! Rate limits for packages and reliable tracks, so that they do not delay live tracks.
+//! Rate limits for packages (shared files) and reliable tracks, so that they do not delay live tracks.
 
 mod limiter;
 
@@ -37,8 +37,8 @@ impl SharedPace {
         Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0), moved: AtomicU64::new(0) }))
     }
 
-    /// Reports a batch of a live track to the rate limiters. `waited` is how long the batch took to write, and `behind`
-    /// is how long its child has had a backlog.
+    /// Reports a batch of a live track to the rate limiters. `waited` is how long the batch took to write, and `behind` is how
+    /// long its child has had a backlog.
     pub fn note_live(&self, now: Instant, waited: Duration, behind: Duration) {
         lock(&self.0.of_packages).handle_live(now, waited);
         lock(&self.0.of_tracks).handle_live(now, behind);

@@ -1,4 +1,4 @@
-//! The state machine of the problem list: when a problem is listed, and when it ends. Time is an argument.
+//! The state machine of the problem list: when a problem is listed (shown to the user), and when it ends. Time is an argument.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,7 +10,7 @@ use banyan_proto::views::problems::{EndedProblem, Problem, Severity};
 
 use super::{Kind, Report};
 
-/// How long a loss is listed after it was last raised: long enough to be found on the next morning.
+/// How long a past event, such as lost data, is listed after it was last raised: long enough to be found on the next morning.
 const LOSS_LIFE: Duration = Duration::from_hours(24);
 /// Maximum number of problems of one kind that are kept, each of at most 8 KiB. Further ones are dropped.
 const KEPT_MAX: usize = 1024;

@@ -153,13 +153,14 @@ impl Problems {
         Alarm { problems: self.clone(), kind, subject: subject.to_string() }
     }
 
-    /// Has `hook` called with the subject of each problem of this kind that the user dismisses. Replaces an earlier hook.
+    /// Registers `hook`, which is called with the subject of each problem of this kind that the user dismisses. Replaces an
+    /// earlier hook.
     pub fn on_dismiss(&self, kind: Kind, hook: impl Fn(&str) + Send + Sync + 'static) {
         lock(&self.hooks).insert(kind.name, Arc::new(hook));
     }
 
-    /// Lets the user dismiss what `finder` returns at that moment, listed or not. This is for a kind that commands warn
-    /// about before it is listed. Replaces an earlier finder.
+    /// Lets the user dismiss problems of this kind that are not listed yet: `finder` returns those that exist at that moment.
+    /// This is for a kind that commands warn about before it is listed. Replaces an earlier finder.
     pub fn set_dismissible(&self, kind: Kind, finder: impl Fn() -> Vec<Report> + Send + Sync + 'static) {
         let finder: Finder = Arc::new(finder);
         lock(&self.finders).insert(kind.name, (kind, finder));
@@ -238,7 +239,7 @@ fn log(transition: &Transition) {
     }
 }
 
-/// One problem of a task. Dropping the guard ends the problem, unless it is a loss.
+/// One problem of a task. Dropping the guard ends the problem, unless it is a [past event](Kind::past).
 #[derive(Debug)]
 pub struct Alarm {
     problems: Problems,

@@ -100,7 +100,7 @@ pub(super) fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
 pub(super) struct Streams {
     protocols: Protocols,
     streams_max: usize,
-    /// Pending outgoing connections that were dialled as links.
+    /// Pending outgoing connections that were dialled as links (the connections that carry control messages).
     links: BTreeSet<ConnectionId>,
     /// Addresses of this machine.
     own: BTreeSet<IpAddr>,

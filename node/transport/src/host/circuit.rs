@@ -1,7 +1,7 @@
 //! The transport of *circuits*: relayed connections, in which a stream through a third node replaces the socket.
 //!
-//! A circuit gets the same TLS, admission and Yamux as a TCP connection, so its forwarder can neither read nor change
-//! what it carries. The core task sets circuits up (see `banyan_runtime::circuit`), and hands them to the host.
+//! A circuit gets the same TLS, admission and Yamux as a TCP connection, so its forwarder can neither read nor change what it
+//! carries. The node's main task sets circuits up (see `banyan_runtime::circuit`), and hands them to the host.
 
 use std::{
     collections::VecDeque,
@@ -136,7 +136,7 @@ impl Transport for Circuits {
 }
 
 impl Host {
-    /// Opens a stream for a circuit, on the link's connection.
+    /// Opens a stream for a circuit, on the control connection to `peer`.
     pub async fn open_circuit(&self, peer: PeerId) -> Result<Stream, OpenError> {
         self.open(peer, Vec::new(), Bulk::Circuit).await
     }
@@ -154,7 +154,7 @@ impl Host {
 }
 
 impl Driver {
-    /// Makes a link to `peer` over `circuit`, as the dial with the number `dial`.
+    /// Makes a link (a control connection) to `peer` over `circuit`, as the dial with the number `dial`.
     fn dial_circuit(&mut self, dial: u64, peer: PeerId, circuit: Circuit) {
         let addresses = vec![circuit.address()];
         let Some(id) = self.start_link_dial(dial, Some(peer), &addresses) else { return };

@@ -1,8 +1,8 @@
 //! Choosing the connection that carries the data streams to each peer.
 //!
-//! Data does not share a connection with control messages: on a full 100 Mbit link, heartbeats would take 100 ms
-//! instead of 5. So the first data stream dials a separate connection. If that fails, or takes longer than
-//! [`FALLBACK_AFTER`], the link's connection is used.
+//! Data does not share a connection with control messages: on a full 100 Mbit link, heartbeats would take 100 ms instead of 5.
+//! So the first data stream dials a separate connection. If that fails, or takes longer than [`FALLBACK_AFTER`], the *link*,
+//! which is the control connection, is used.
 
 use std::{
     collections::BTreeMap,

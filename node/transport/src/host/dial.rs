@@ -39,7 +39,7 @@ pub(super) type DialId = u64;
 /// The purpose of a dial.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// A link: the dialer opens the control stream.
+    /// A link, the connection for a peer's control messages: the dialer opens the control stream.
     Link { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
     /// A connection for streams other than the control stream. `class` says which: see
     /// [`Bulk::class`](super::handler::Bulk::class).

@@ -1,4 +1,4 @@
-//! The dialling part of the swarm task: links, and connections for data streams.
+//! The dialling part of the swarm task: *links* (connections for control messages), and connections for data streams.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -71,8 +71,8 @@ impl Driver {
             dial.record_failure(DialFailure::BadAddress(reason));
         }
         let peer = dial.peer().map(|peer| ids::to_libp2p(&peer));
-        // Add the addresses from mDNS. The peer's row may omit an address on a network that only the peer and this host
-        // share.
+        // Add the addresses from mDNS. The addresses that the peer gossips may omit one on a network that only the peer and
+        // this host share.
         let heard = peer.iter().flat_map(|peer| self.discovery.neighbours.addresses(peer));
         let heard = heard.filter(|at| !resolved.contains(at) && !matches!(dial.purpose, Purpose::Move(_)));
         let all: Vec<Multiaddr> = resolved.iter().chain(heard).cloned().collect();

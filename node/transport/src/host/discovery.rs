@@ -1,12 +1,12 @@
-//! Finding peers: mDNS on the local network, Kademlia beyond the gossiped table.
+//! Finding peers: mDNS on the local network, Kademlia beyond the gossiped peer table.
 //!
 //! [`mdns`](super::mdns) discovers peers, and [`Neighbours`] decides when to report them.
 //!
-//! Kademlia runs in server mode. It has no periodic bootstraps, since each would connect to every peer of a small mesh.
-//! Peers enter the routing table in batches, because each insertion into a small table starts a bootstrap. A batch is
-//! inserted before each lookup. Batches are also inserted periodically, but only in a mesh that is too large for gossip
-//! to spread every row. In a smaller mesh, each node would dial dozens of others for nothing. A provider query from
-//! another node is one sign of a large mesh.
+//! Kademlia runs in server mode. It has no periodic bootstraps, since each would connect to every peer of a small mesh. Peers
+//! enter the routing table in batches, because each insertion into a small table starts a bootstrap. A batch is inserted before
+//! each lookup. Batches are also inserted periodically, but only in a mesh that is too large for gossip to tell every node of
+//! every other. In a smaller mesh, each node would dial dozens of others for nothing. A provider query from another node is one
+//! sign of a large mesh.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ use super::{
     resolve,
 };
 
-/// mDNS: a host with this many links does not search for more peers.
+/// mDNS: a host with this many links (control connections) does not search for more peers.
 const ENOUGH_LINKS: usize = 4;
 /// Maximum number of addresses kept for one peer.
 const ADDRESSES_MAX: usize = 16;
@@ -80,7 +80,7 @@ pub(super) struct Discovery {
     kad_protocol: StreamProtocol,
     queued: BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
     insert_at: Instant,
-    /// Whether the mesh is too large for gossip to spread every row.
+    /// Whether the mesh is too large for gossip to tell every node of every other.
     is_large_mesh: bool,
     lookups: Vec<(kad::QueryId, [u8; 32])>,
 }

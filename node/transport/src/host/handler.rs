@@ -1,4 +1,4 @@
-//! One connection's control and data streams.
+//! The libp2p connection handler, which opens and accepts one connection's control and data streams.
 
 use std::{
     collections::VecDeque,
@@ -26,7 +26,7 @@ use super::{DialFailure, OpenError, stream::Stream};
 pub(super) enum Bulk {
     /// Objects of a track, from a parent to a child.
     Data,
-    /// Typed streams between two peers.
+    /// Applications' own message streams between two peers.
     Streams,
     /// Packages of a library.
     Library,
@@ -39,13 +39,14 @@ pub(super) enum Bulk {
 }
 
 impl Bulk {
-    /// The index of this protocol's *carrier*: the connection that its streams use. Package transfers are large and not
-    /// urgent, so they have a connection of their own.
+    /// The class of connection that this protocol's streams use, as an index. File transfers are large and not urgent, so they
+    /// have a connection of their own.
     pub(super) const fn class(self) -> usize {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
-            // No connection is dialled for this index: these streams use the link's connection, or the one that is checked.
+            // No connection is dialled for this index: these streams use the control connection, or the one whose key is being
+            // checked.
             Self::Topics | Self::Circuit | Self::Admission => 2,
         }
     }
@@ -71,7 +72,7 @@ impl StreamRequest {
 /// The purpose of a connection, as far as this end knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Dialled as a link: opens the control stream.
+    /// Dialled as a link, the connection for a peer's control messages: opens the control stream.
     Link,
     /// Dialled for another reason: no control stream in either direction.
     Other,

@@ -1,4 +1,5 @@
-//! The libp2p host: connections, control and data streams, discovery.
+//! The libp2p host: connections, control and data streams, discovery. A *link* is the connection that carries the control
+//! messages to a peer; data streams mostly get connections of their own.
 //!
 //! The only place that knows libp2p. Everything above sees [`PeerId`]s, [`Multiaddr`]s and negotiated [`Stream`]s. One
 //! task owns the swarm; a [`Host`] sends it commands through a bounded channel, and the task sends [`HostEvent`]s
@@ -111,8 +112,8 @@ pub struct Limits {
     pub data_streams: usize,
 }
 
-/// Default limit on a connection's data streams: one for each track that a node may follow, and some more for trials
-/// and typed streams.
+/// Default limit on a connection's data streams: one for each track that a node may receive, and some more for changes of
+/// parent and for applications' own streams.
 const DATA_STREAMS: usize = banyan_proto::mesh::TRACKS_MAX + 32;
 
 impl Default for Limits {
@@ -461,8 +462,8 @@ impl Host {
         self.try_send(move |driver| driver.discovery.find_providers(Instant::now(), &mut driver.swarm, key))
     }
 
-    /// Adds a peer to Kademlia's routing table, and from then on also adds every peer that connects. Meant for meshes too
-    /// large for gossip to spread every row. Returns `false` if the command queue is full.
+    /// Adds a peer to Kademlia's routing table, and from then on also adds every peer that connects. Meant for meshes too large
+    /// for gossip to tell every node of every other. Returns `false` if the command queue is full.
     pub fn add_known(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> bool {
         self.try_send(move |driver| {
             driver.discovery.mark_large_mesh();

@@ -22,8 +22,8 @@ use super::{
 const PEERS_MAX: usize = 4096;
 /// Interval between reports of the peers without a connection.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of *strangers* (peers of other meshes or programs) in each report. Dialling a stranger wastes a
-/// handshake at both ends.
+/// Maximum number of *foreign* peers (those of other meshes or programs) in each report. Dialling one wastes a handshake at
+/// both ends.
 const FOREIGN_PER_REPORT: usize = 2;
 /// The approximate number of hosts that dial a newly announced peer at once. Other hosts learn of the peer by gossip.
 const NEWCOMER_DIALERS: usize = 8;

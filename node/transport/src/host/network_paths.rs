@@ -1,4 +1,5 @@
-//! Ranking the network paths to a peer with several addresses, and finding the subnet that is a node's site.
+//! Ranking the network paths to a peer with several addresses, and finding the subnet that names a node's site (its local
+//! network).
 //!
 //! A path is ranked by the local interface that it leaves through. Wired ranks before wireless, and wireless before a
 //! tunnel. Ties go to the faster interface, then to the interface with the default route. Each node advertises its
@@ -95,8 +96,8 @@ impl NetworkPaths {
         interfaces.into_iter().map(|interface| ranked_ips(interface, &defaults)).collect()
     }
 
-    /// The addresses of virtual interfaces that are down, such as a bridge without containers. A card or the interface of
-    /// a default route is not among them: its carrier may be back before a new row could spread.
+    /// The addresses of virtual interfaces that are down, such as a bridge without containers. A card or the interface of a
+    /// default route is not among them: its carrier may be back before gossip could spread the change.
     pub fn dormant(&self) -> BTreeSet<IpAddr> {
         let interfaces = self.interfaces.iter().map(|(_, interface)| interface);
         let dormant = interfaces.filter(|it| self.down.contains(&it.index) && !self.likely.contains(&it.index));

@@ -1,7 +1,7 @@
 //! Key revocation: closes the connections that a removed key has admitted. [`Rechecks`] decides which, and when.
 //!
-//! A peer proves a current key on a stream of the open connection, by the first two messages of the admission handshake. So
-//! the other streams of a member are not disturbed.
+//! A peer proves a current key on a stream of the open connection, by the first two messages of the admission handshake. So the
+//! other streams of a peer that has a current key are not disturbed.
 
 use std::{collections::BTreeMap, time::Instant};
 

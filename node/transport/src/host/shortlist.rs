@@ -1,8 +1,8 @@
 //! A transport that reports a bounded number of each listener's addresses.
 //!
 //! A wildcard listener has every address of the machine, and a Kubernetes node may have one for each service. The swarm,
-//! identify, mDNS and the row all work on the reported addresses, some of them for each change. The listener still
-//! accepts connections at the others.
+//! identify, mDNS and gossip all work on the reported addresses, some of them for each change. The listener still accepts
+//! connections at the others.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -37,9 +37,9 @@ impl Stream {
     }
 
     /// Makes this stream's reader *drive* the connection, that is, read the socket itself. This saves a task switch for
-    /// incoming data. Until the stream is dropped, the reader must read promptly when woken, or announce a pause by
-    /// reading into an empty buffer. A link's connection is never driven this way, since control messages must not
-    /// depend on a data reader.
+    /// incoming data. Until the stream is dropped, the reader must read promptly when woken, or announce a pause by reading
+    /// into an empty buffer. A connection that carries control messages is never driven this way, since they must not depend on
+    /// a data reader.
     pub const fn drive(&mut self) {
         self.drives = !self.on_link;
     }

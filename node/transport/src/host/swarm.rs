@@ -1,4 +1,4 @@
-//! The task that owns the swarm: commands in, events out.
+//! The task that owns the libp2p swarm: commands in, events out. A *link* is a connection with a control stream.
 //!
 //! The task never blocks on the reader of its events. It queues the events. While [`OUTBOX_MAX`] are pending, the task
 //! neither reads commands nor polls the swarm. Established connections run in their own tasks, and continue meanwhile.
@@ -75,7 +75,7 @@ pub(super) struct Driver {
     pub(super) data: [DataConnections; Bulk::CLASSES],
     /// Connections with a control stream.
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
-    /// Connections that carry bulk streams and no control stream.
+    /// Connections that carry data streams and no control stream.
     data_connections: BTreeMap<ConnectionId, PeerId>,
     /// Connections that were dialled for [`Purpose::Identify`] and are established. Each is closed when the peer's
     /// identify message arrives.
@@ -214,8 +214,8 @@ impl Driver {
         }
     }
 
-    /// Logs, at most once a minute, that connections were refused. Nodes dial all their neighbours, so refusing only those is
-    /// not worth a line.
+    /// Logs, at most once a minute, that connections were refused. Nodes dial all their neighbours, so refusals of neighbours
+    /// alone are not logged.
     fn warn_of_refusals(&mut self) {
         let neighbours = &self.discovery.neighbours;
         self.authenticator.note_neighbours(|peer| neighbours.addresses(&ids::to_libp2p(peer)).next().is_some());
@@ -429,8 +429,8 @@ impl Driver {
         self.fail_link(connection, DialFailure::Denied(format!("closed before the link was up: {cause}")));
     }
 
-    /// Closes the bulk connections to `peer` when its link ends. After a network failure, new streams on those
-    /// connections would hang until TCP's next retransmission, which can be long after the peer is back.
+    /// Closes the data connections to `peer` when its link ends. After a network failure, new streams on those connections
+    /// would hang until TCP's next retransmission, which can be long after the peer is back.
     fn close_data_connections(&mut self, peer: PeerId) {
         self.data.iter_mut().for_each(|data| data.forget(&peer));
         for (connection, _) in self.data_connections.iter().filter(|(_, other)| **other == peer) {

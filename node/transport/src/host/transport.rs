@@ -1,4 +1,4 @@
-//! The transport: our TLS and our Yamux over TCP or over a circuit, and QUIC.
+//! The transport: our TLS and our Yamux over TCP or over a circuit (a connection relayed by a third node), and QUIC.
 //!
 //! [`Checked`] wraps all. It refuses an unexpected peer, this host itself, a peer without an Ed25519 key, and a peer
 //! that is not [admitted](banyan_proto::admission). The checks are part of each address's handshake, so after a refusal a dial

@@ -1,4 +1,4 @@
-//! The file of a node's open invitations.
+//! The file of a node's open invitations: the tokens with which new nodes can still get the mesh key.
 
 use std::path::Path;
 

@@ -193,7 +193,7 @@ impl KeyStore {
 
     /// Brings the key file of the settings, from which users set up other machines, up to date.
     fn update_setting(&mut self, before: &Keyring, after: &Keyring) -> Result<(), KeyFileError> {
-        // Other nodes may read the same file, and must not move with this one.
+        // Other nodes may read the same file, and must not follow this one into another mesh.
         let moves_alone = self.data_dir.is_some() && history::is_move(&before.fingerprints(), &after.fingerprints());
         let Some(file) = self.writable_setting().filter(|_| !moves_alone) else { return Ok(()) };
         save_keys(file, after)?;

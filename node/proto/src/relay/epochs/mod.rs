@@ -1,5 +1,8 @@
-//! The epochs (publications) of a track at one node: which is stored, where its *pull* (the stream from the parent) starts, and
-//! which epochs local subscribers have yet to read.
+//! The successive publications of a track at one node: which one is stored, where the stream from the parent (the *pull*)
+//! starts, and which ones local subscribers have yet to read.
+//!
+//! An *epoch* is the number of a publication, which grows when the publisher restarts. Each has its own ring buffer of recent
+//! objects. A *durable subscriber* keeps reading from one publication to the next.
 //!
 //! A subscriber that joined before a publication began gets the whole publication, with a gap if the beginning was evicted.
 //! A later subscriber chooses its start. If the publication has already ended, that subscriber waits for the next one,
@@ -28,14 +31,14 @@ use super::{
 /// Maximum number of epochs queued for a slow subscriber. Each keeps its ring in memory.
 const QUEUED_EPOCHS_MAX: usize = 4;
 
-/// A publication younger than this is pulled from its beginning, and its objects are kept for members that are still
-/// joining. So a node that finds its parent late still gets the first object.
+/// A publication younger than this is pulled from its beginning, and its objects are kept for nodes that are still joining. So
+/// a node that finds its parent late still gets the first object.
 pub const YOUNG: Duration = Duration::from_secs(5);
-/// Maximum time that the origin of a reliable track waits for a member without a parent: an orphan, or a subscriber that
-/// has not joined yet.
+/// Maximum time that the origin of a reliable track waits for a node without a parent: an orphan, which has lost its parent, or
+/// a subscriber that has not joined yet.
 pub(crate) const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A *line*: a shared handle to the state (the [`Track`]) of one epoch of a track.
+/// A shared handle to the state (the [`Track`]) of one epoch of a track.
 pub trait Line: Clone {
     /// The epoch.
     fn epoch(&self) -> u64;
@@ -105,7 +108,7 @@ impl<L: Line> LocalSubscriber<L> {
 #[derive(Debug)]
 struct Named {
     name: Label,
-    /// How far it has written, if it tells that.
+    /// How far it has written, if it reports that.
     written: Option<Position>,
     digest: Option<Digest>,
 }
@@ -123,7 +126,7 @@ pub struct Epochs<L> {
     /// Whether durable subscribers can fetch from other members the objects that the next pull does not deliver.
     may_fetch: bool,
     pub(crate) archive: Archive<L>,
-    /// The memory for the track's rings: the ordinary share, and the extra for kept publications.
+    /// The memory for the track's rings: the ordinary share, and the extra for *kept* publications, those with a retention.
     room: (usize, usize),
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
     names: BTreeMap<PlaceId, Named>,
@@ -209,13 +212,14 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Where a pull of `epoch` starts. If this node already stores the epoch, the pull continues after the stored objects.
-    /// Otherwise it starts early enough for all local subscribers and for children. A volunteer requests everything that
-    /// the parent holds, since its children may be orphans.
+    /// Otherwise it starts early enough for all local subscribers and for children. A node that only relays requests everything
+    /// that the parent holds, since its children may be orphans.
     #[must_use]
     pub fn start_of(&self, now: Instant, epoch: u64) -> Start {
         if let Some(line) = self.line.as_ref().filter(|line| line.epoch() == epoch) {
-            // Request a partly received object again; its duplicate chunks are dropped. Also request unsealed data again,
-            // because a parent's seals are verified against the chunks that the same parent sent.
+            // Request a partly received object again; its duplicate chunks are dropped. On a signed track, also request the
+            // data whose signature has not arrived, because a parent's signatures are verified against the chunks that the same
+            // parent sent.
             return line.with(|track| Start::Id(track.ring().verified().id));
         }
         let young = self.is_young(now) && !self.skips_beginning;
@@ -316,7 +320,7 @@ impl<L: Line> Epochs<L> {
         self.archive.repeats(epoch).or_else(|| self.stored(epoch)?.with(|track| track.keep())?.repeats())
     }
 
-    /// Whether members have told of a publication that has begun after the current one, and has a greater epoch.
+    /// Whether other nodes have reported a publication that has begun after the current one, and has a greater epoch.
     #[must_use]
     pub fn has_successor(&self) -> bool {
         self.line.as_ref().is_some_and(|line| self.archive.after(line.epoch()).any(|later| later > line.epoch()))
@@ -328,7 +332,7 @@ impl<L: Line> Epochs<L> {
         self.archive.is_object_awaited()
     }
 
-    /// Whether a durable subscriber waits for objects that only a member out of reach may have.
+    /// Whether a durable subscriber waits for objects that only an unreachable node may have.
     #[must_use]
     pub const fn awaits_holder(&self) -> bool {
         self.archive.awaits_holder

@@ -1,4 +1,4 @@
-//! A [`Line`] that is shared through an [`Arc`].
+//! A [`Line`] that is shared through an [`Arc`]. It gives access to one epoch (one run of the publisher) of a track.
 
 use std::{sync::Arc, time::Instant};
 

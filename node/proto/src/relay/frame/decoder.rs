@@ -1,4 +1,5 @@
-//! Decoding and validation of the frames in a byte stream.
+//! Decoding and validation of the frames in a byte stream. Consecutive small objects can be returned together as one *run*, so
+//! that a relay handles them at the cost of one.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -90,7 +91,8 @@ impl Decoder {
             // A `Gap`, `Start` or `End` frame may follow an incomplete object.
             match frame {
                 Frame::Start { .. } | Frame::Gap { .. } | Frame::End(_) => self.open = None,
-                // After a retraction, the stream may resume within an object. Earlier chunks still count towards its limits.
+                // After a parent has taken back unverified data, the stream may resume within an object. Earlier chunks still
+                // count towards its limits.
                 Frame::Retract(place) => {
                     self.open =
                         (place.chunk > 0).then_some((place.id, place.chunk, place.chunk as usize * CHUNK_BYTES_MAX));

@@ -29,7 +29,7 @@ const CONTROL: u8 = 0x80;
 /// The only control frame that may be as long as a chunk.
 const HEADER: u8 = CONTROL | 9;
 
-/// Payload bytes of a seal.
+/// Payload bytes of a seal: the origin's signature over a batch of frames.
 const SEAL_BYTES: usize = 81;
 
 /// One frame of a data stream.
@@ -45,9 +45,9 @@ pub enum Frame {
         newest: u64,
         /// Whether the track is reliable.
         reliable: bool,
-        /// The publishing epoch.
+        /// The epoch: the number of the publication, which grows when the publisher restarts.
         epoch: u64,
-        /// The first object for a reader that joins late: the newest start point, or else `newest`.
+        /// The first object for a reader that joins late: the newest start point (such as a key frame), or else `newest`.
         late: u64,
     },
     /// Parent to child: the objects `from..to` will not come.
@@ -65,9 +65,10 @@ pub enum Frame {
     CutOff,
     /// Child to parent: the child and its subtree have consumed the objects below this id.
     Ack(u64),
-    /// Child to parent: an `Ack` from a child that has a new parent. It needs no more objects, but keeps its claim.
+    /// Child to parent: an `Ack` from a child that has a new parent. It needs no more objects, but the publisher still waits
+    /// for its acknowledgements.
     Moved(u64),
-    /// Child to parent, as the last frame: the child needs no more objects, so its claim can be dropped.
+    /// Child to parent, as the last frame: the child needs no more objects, so nobody need wait for it.
     Leave,
     /// Parent to child: the origin's signature for the frames before it. Only on signed tracks.
     Seal(Seal),

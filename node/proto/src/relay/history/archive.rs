@@ -1,9 +1,9 @@
-//! The archive of a track at one node: the order of its publications, the rings of earlier ones, and the positions at which its
-//! durable subscribers wait.
+//! The archive of a track at one node: the order of its publications, the ring buffers of earlier ones, and the positions at
+//! which its durable subscribers (those that read on across restarts of the publisher) wait.
 //!
-//! Epochs order publications only as well as the clocks agree: an origin that has not heard of the previous publication relies on
-//! its own clock. So each node keeps the publications in the order in which it saw them begin, and takes the order of the others
-//! from the members that report them.
+//! Epochs, the numbers of publications, order them only as well as the clocks agree: an origin that has not heard of the
+//! previous publication relies on its own clock. So each node keeps the publications in the order in which it saw them begin,
+//! and takes the order of the others from the *members* (other nodes on the track) that report them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +42,7 @@ struct Waiter {
     /// The subscriber's position after its last step.
     position: Option<Position>,
     wait: Option<(Need, Position)>,
-    /// Whether the subscriber wants only what members hold, and nothing from the publisher's store.
+    /// Whether the subscriber wants only what members hold, and nothing from the publisher's *store*, its own copy on disk.
     skips_store: bool,
     /// In this publication, no reachable member holds an object below this id that this node lacks.
     searched: Option<Position>,
@@ -94,7 +94,7 @@ pub(crate) struct Archive<L> {
     publications: Vec<Known<L>>,
     /// The number of publications that this node has heard of so far.
     pub(super) heard: u64,
-    /// The epochs that rows have named at the last search, the rows of dead peers too.
+    /// The epochs that rows (the nodes' entries in the gossiped peer table) named at the last search, those of dead peers too.
     pub(crate) in_rows: BTreeSet<u64>,
     waiters: BTreeMap<PlaceId, Waiter>,
     /// The position from which a ring is protected for a waiting durable subscriber.

@@ -1,7 +1,9 @@
-//! A running hash of the objects that a durable subscriber has received, by which the origin detects a fork.
+//! A running hash of the objects that a durable subscriber has received, by which the origin detects a *fork*: different
+//! objects under the same ids.
 //!
-//! A publisher that is restored from a snapshot gives used ids to new objects, and rings drop those as duplicates. A hash of only
-//! the last object would match again once the subscriber is past the reused ids, so the digest covers everything since its start.
+//! A publisher that is restored from a snapshot gives used ids to new objects, and the nodes' ring buffers drop those as
+//! duplicates. A hash of only the last object would match again once the subscriber is past the reused ids, so the digest
+//! covers everything since its start.
 
 use std::{fmt, str::FromStr};
 
@@ -13,9 +15,9 @@ use crate::relay::{Track, track::Assembler};
 /// How much of a ring is taken at a time for hashing, in bytes.
 const STEP_BYTES: usize = 256 * 1024;
 
-/// The hash of the objects `first..next` of one publication. Its text is `EPOCH:FIRST:NEXT:HASH`.
+/// The hash of the objects `first..next` of one publication, whose number is `epoch`. Its text is `EPOCH:FIRST:NEXT:HASH`.
 ///
-/// The hash detects accidents and is not cryptographic: every member could send false objects anyway.
+/// The hash detects accidents and is not cryptographic: every relay could send false objects anyway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Digest {
     #[serde(rename = "e")]

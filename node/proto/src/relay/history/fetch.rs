@@ -1,4 +1,4 @@
-//! Range fetch: the two ends of a data stream on which a member gets retained objects from another member.
+//! Range fetch: the two ends of a data stream on which a node gets earlier objects of a track from another node, the *holder*.
 //!
 //! The stream begins with an [`Opening`], as a child's does. The holder sends the whole objects that it has from the wanted id
 //! on, up to [`SLICE_BYTES`], and then [`Frame::End`] with the id at which it has stopped. The holder keeps nothing for the
@@ -33,7 +33,7 @@ impl Fetch {
         Self { holder, epoch, from, to, reached: from, chunks: Vec::new(), bytes: 0 }
     }
 
-    /// The member to open the stream to.
+    /// The node to open the stream to.
     #[must_use]
     pub const fn holder(&self) -> PeerId {
         self.holder
@@ -99,7 +99,8 @@ impl Lending {
         Self { next, bytes: 0 }
     }
 
-    /// The object that the holder must get from its publisher's store before it can go on.
+    /// The object that the holder must get from its publisher's *store* (the copy on disk, such as a log file) before it can go
+    /// on.
     #[must_use]
     pub fn wants_from_store(&self, track: &Track) -> Option<u64> {
         if track.has_ever_had_store() && track.lacks(self.next) { Some(self.next) } else { None }
@@ -107,7 +108,7 @@ impl Lending {
 
     /// As [`Lending::fill`], with the store's answer.
     pub fn fill_from_store(&mut self, track: &Track, objects: StoredObjects, send: impl FnMut(Frame)) -> bool {
-        // The ring may still have objects whose file is gone.
+        // The ring buffer may still have objects whose file is gone.
         if let Some(held) = track.first_held(self.next).filter(|held| *held < objects.first) {
             self.next = held;
             return true;

@@ -1,7 +1,9 @@
-//! A durable subscriber: it has an offset (a [`Position`]), and reads on from there through all publications of a track.
+//! A durable subscriber: it has an offset (a [`Position`]), and reads on from there through all publications of a track. Each
+//! publication, numbered by its *epoch*, has its own ring buffer.
 //!
-//! While the subscriber reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
-//! anew. It reports objects as missing, and passes to the next publication, only after other members were searched.
+//! While the subscriber reads a ring, it is an ordinary local reader. At every *hole* (objects that this node lacks) and at
+//! every end it looks up its position anew. It reports objects as missing, and passes to the next publication, only after the
+//! other *members* (nodes on the track) were searched.
 
 use std::{
     collections::VecDeque,
@@ -38,7 +40,7 @@ pub enum Followed {
     Forgotten,
     /// The subscriber has skipped a publication, or a part of one, whose members were unreachable.
     PassedOver,
-    /// The subscriber begins after a publication that had ended before it came. Only its position has changed.
+    /// The subscriber begins after a publication that had ended before it subscribed. Only its position has changed.
     Placed,
 }
 
@@ -75,7 +77,8 @@ pub struct Follow<L> {
     announced: Option<u64>,
     /// Whether the subscriber wants the oldest object that is kept. Earlier objects are then no gap.
     wants_oldest: bool,
-    /// Whether the oldest object is the oldest one in the publisher's store, rather than the oldest that members hold.
+    /// Whether the oldest object is the oldest one in the publisher's *store* (its copy on disk), rather than the oldest that
+    /// members hold.
     begins_in_store: bool,
     /// Where the subscriber left recent publications. The tree returns to one if the origin of a greater epoch dies.
     left: VecDeque<Position>,
@@ -257,7 +260,7 @@ impl<L: Line> Follow<L> {
         step
     }
 
-    /// Whether the subscriber's first reader waits at the beginning of a publication that has begun since the subscriber came.
+    /// Whether the subscriber's first reader waits at the beginning of a publication that has begun since it subscribed.
     fn is_at_new_beginning(&self, epochs: &Epochs<L>) -> bool {
         let Some((line, reader)) = epochs.current(self.place) else { return false };
         epochs.archive.has_begun_since(line.epoch(), self.subscribed_at)

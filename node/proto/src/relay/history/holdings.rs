@@ -1,4 +1,5 @@
-//! The messages in which members tell each other which objects of a track they hold (their *holdings*).
+//! The messages in which the nodes on a track tell each other which objects they hold (their *holdings*). A publication is
+//! identified by its *epoch*, a number that grows when the publisher restarts.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ pub enum HistoryMessage {
     /// The answer to [`HistoryMessage::Ask`].
     #[serde(rename = "h")]
     Holdings(Holdings),
-    /// From a node that stops: asks the receiver to copy the kept objects, and to keep them. Repeated until the copy is done.
+    /// From a node that stops: asks the receiver to copy the retained objects, and to keep them. Repeated until the copy is
+    /// done.
     #[serde(rename = "t")]
     Take,
     /// The answer to [`HistoryMessage::Take`].
@@ -90,7 +92,7 @@ pub(crate) struct Held {
     /// The half-open ranges of the objects that are held whole, in order.
     #[serde(rename = "s", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) spans: Vec<(u64, u64)>,
-    /// The range of the objects that the holder's publisher may have in its store.
+    /// The range of the objects that the holder's publisher may have on disk.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub(crate) in_store: Option<(u64, u64)>,
     /// Samples `(id, age)` in order: the objects below the id are at least that old.

@@ -1,4 +1,5 @@
-//! The count of a track's objects that a node or its subscribers have missed.
+//! The count of a track's objects that a node or its subscribers have missed. Object ids begin anew with each publication, so a
+//! gap also names its *epoch*, the number of its publication.
 
 use std::collections::VecDeque;
 

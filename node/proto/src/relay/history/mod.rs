@@ -1,7 +1,8 @@
-//! The history of a track: a replicated log of the objects that its members retain for subscribers that come back.
+//! The history of a track: a replicated log of the objects that its *members* (the nodes that subscribe to it or relay it)
+//! retain for subscribers that come back.
 //!
-//! Every member of a tree stores the track in a ring, so every member is a replica. A *kept* publication, one with a retention
-//! ([`Keep`]), only makes those rings longer. Six parts build on that:
+//! Every member of a tree stores the track in a ring buffer, so every member is a replica. A *kept* publication, one with a
+//! retention ([`Keep`]), only makes those rings longer. An *epoch* is the number of a publication. Six parts build on that:
 //!
 //! | part | job |
 //! |---|---|

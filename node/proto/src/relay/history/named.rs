@@ -1,7 +1,8 @@
 //! Offset tracking at the origin for *named subscribers*: durable subscribers that have a name.
 //!
-//! A named subscriber's node reports its position up the tree. The origin keeps the last report while the subscriber is away, so
-//! it can say who is about to lose objects, and can make a publisher with a [store](super::Keep::is_stored) wait instead.
+//! A named subscriber's node reports its position up the tree. The origin keeps the last report while the subscriber is away,
+//! so it can say who is about to lose objects, and can make a publisher with a [store](super::Keep::is_stored) (its own copy on
+//! disk) wait instead.
 //!
 //! The reports also reveal a *fork*: a store that has gone back to an earlier state, and reuses ids. A report that contradicts
 //! the publication is never recorded, so the entries tell from where the next publication must repeat the store.
@@ -41,7 +42,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// The first object of the publication `epoch` that the subscriber has not written.
+    /// The first object of the publication with the number `epoch` that the subscriber has not written.
     const fn next_in(&self, epoch: u64) -> u64 {
         if self.position.epoch == epoch { self.position.id } else { 0 }
     }
@@ -71,8 +72,8 @@ pub struct Reached {
 
 /// The subscribers that are absent from all tracks of a machine, such as `logs/web/…`, each with the duration of its absence.
 ///
-/// A collector follows a prefix, which the origin is not told. So it counts for the machine's other tracks too while it cannot
-/// report on them: a log may have begun in its absence.
+/// A log collector subscribes to all tracks below a prefix, but the origin is not told the prefix. So a collector that is away
+/// counts as a subscriber of the machine's other tracks too: a new log may have begun in its absence.
 #[derive(Debug, Default)]
 pub struct AbsentSubscribers(BTreeMap<String, BTreeMap<Label, Duration>>);
 

@@ -1,8 +1,8 @@
 //! The register: an append-only log of a node's own recent publications, which survives the node's restart.
 //!
-//! Rings are in memory, so a publication can vanish with all its members while a durable subscriber is away. Nothing would then
-//! show that the publication has existed. Its origin reports it along with the next publication, and the subscriber is
-//! told of the gap.
+//! Objects are held only in memory, so a publication can vanish with all nodes that had it while a durable subscriber is away.
+//! Nothing would then show that the publication has existed. Its origin reports it along with the next publication, and the
+//! subscriber is told of the gap.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,8 +21,9 @@ const OF_TRACK_MAX: usize = 64;
 
 /// The recent publications of a node, the oldest first.
 ///
-/// The text has one line for each: `TRACK EPOCH BEGAN_MS`, and after the end `complete OBJECTS` or `interrupted OBJECTS`. A
-/// later line about a publication replaces the earlier one, so changes can be appended.
+/// The text has one line for each: `TRACK EPOCH BEGAN_MS`, where the epoch is the publication's number, and after the end
+/// `complete OBJECTS` or `interrupted OBJECTS`. A later line about a publication replaces the earlier one, so changes can be
+/// appended.
 #[derive(Debug, Default)]
 pub struct Register {
     /// The keys count up in insertion order.

@@ -34,7 +34,7 @@ pub struct Replay {
     sent_bytes: usize,
     unsent: VecDeque<Object>,
     unsent_bytes: usize,
-    /// The id of the newest header that has left `sent`, and its objects. Late viewers need them.
+    /// The id of the newest header that has left `sent`, and its objects. A late viewer of a video needs them first.
     header: (u64, Vec<Bytes>),
 }
 
@@ -140,7 +140,8 @@ impl Replay {
         self.first + self.sent.len() as u64
     }
 
-    /// The ids of [`Replay::sent`], as `(first id, count)` of each stretch. The last stretch ends at [`Replay::sent_end`].
+    /// The ids of [`Replay::sent`], as `(first id, count)` of each consecutive range. The last range ends at
+    /// [`Replay::sent_end`].
     #[must_use]
     pub fn stretches(&self) -> Vec<(u64, u64)> {
         let (id, parts) = &self.header;

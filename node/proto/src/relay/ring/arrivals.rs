@@ -1,4 +1,4 @@
-//! The times at which a ring's objects arrived.
+//! The times at which the objects in a track's ring buffer arrived.
 
 use std::time::Instant;
 

@@ -1,4 +1,7 @@
-//! Reading a ring: each reader has its own cursor.
+//! Reading a track's ring buffer: each reader has its own cursor.
+//!
+//! An entry is a chunk of a large object, a gap, or a *run* of several small objects. An *open* run may still grow. On a signed
+//! track, children also get the *seals*, the origin's signatures over groups of entries.
 
 use std::time::{Duration, Instant};
 

@@ -1,11 +1,11 @@
 //! A ring buffer of a track's recent objects, in order. They are stored as chunks, which all readers share.
 //!
-//! The ring of a signed track also records how far the origin's seals reach (see [`super::seal`]). The unsealed rest, the
-//! *tail*, is forwarded to children but not delivered to subscribers, and may be retracted. Groups are evicted whole, so that a
-//! child that gets the oldest objects can verify them.
+//! The ring of a signed track also records how far the origin's *seals*, its signatures over groups of chunks, reach (see
+//! [`super::seal`]). The unsealed rest, the *tail*, is forwarded to children but not delivered to subscribers, and may be
+//! retracted. Groups are evicted whole, so that a child that gets the oldest objects can verify them.
 //!
-//! A run of small objects is one entry, which is evicted and sent to children whole; a cursor may point into it. At the origin,
-//! small objects that are published between two reads form a run. A signed track has no runs.
+//! A *run* of consecutive small objects is one entry, which is evicted and sent to children whole; a cursor may point into it.
+//! At the origin, small objects that are published between two reads form a run. A signed track has no runs.
 
 use std::{
     cmp::Ordering,
@@ -44,8 +44,8 @@ const RUN_DIVISOR: usize = 16;
 /// one run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingConfig {
-    /// Objects younger than this are kept, within `bytes_max`. A reliable track keeps them twice as long. A track without
-    /// start points keeps small objects regardless of their age.
+    /// Objects younger than this are kept, within `bytes_max`. A reliable track keeps them twice as long. A track without start
+    /// points (key frames) keeps small objects regardless of their age.
     pub age_min: Duration,
     /// This many objects are kept even when older, within `bytes_max`.
     pub objects_min: usize,
@@ -67,11 +67,12 @@ impl RingConfig {
         2 * self.bytes_max + OBJECT_BYTES_MAX
     }
 
-    /// The largest window of a reliable track with which such a ring loses nothing in a repair.
+    /// The largest window of a reliable track with which such a ring loses nothing when a relay fails.
     ///
-    /// An orphan's new parent may have acknowledged a whole window that the orphan's subtree has not consumed, and the origin
-    /// then publishes another. So the hard limit must hold two windows, or a window and the largest object. The margin covers a
-    /// run, which is evicted whole, and frame headers. Members do not report their limits, so a larger ring needs a new protocol.
+    /// The new parent of an orphan (a child of the failed relay) may have acknowledged a whole window that the orphan's subtree
+    /// has not consumed, and the origin then publishes another. So the hard limit must hold two windows, or a window and the
+    /// largest object. The margin covers a run, which is evicted whole, and frame headers. Nodes do not report their limits, so
+    /// a larger ring needs a new protocol.
     pub(super) fn window_bytes_max(&self) -> usize {
         let hard_max = self.bytes_hard_max();
         (hard_max / 2).min(hard_max - OBJECT_BYTES_MAX) - 2 * (self.bytes_max / RUN_DIVISOR)
@@ -173,7 +174,7 @@ impl Content {
     }
 }
 
-/// The recent objects of one epoch of a track.
+/// The recent objects of one publication.
 #[derive(Debug)]
 pub struct Ring {
     config: RingConfig,

@@ -1,4 +1,5 @@
-//! Batching at the origin: small objects are gathered in one entry (the *open run*) until a reader takes them.
+//! Batching at the origin: small objects are gathered in one entry of the ring buffer until a reader takes them. Such a batch
+//! is a *run*, and it is *open* while it may still grow.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Read-only access to a ring's contents, without advancing a cursor.
+//! Read-only access to a track's ring buffer, without advancing a reader's cursor.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::{Content, Cursor, Ring};
 use crate::relay::frame::{self, Chunk};
 
 impl Cursor {
-    /// Whether the reader verifies seals, and so gets whole groups.
+    /// Whether the reader verifies seals (the origin's signatures over groups of objects), and so gets whole groups.
     #[must_use]
     pub const fn is_verifying(&self) -> bool {
         self.seals.is_some()

@@ -1,4 +1,4 @@
-//! The retention policy: how long a ring holds objects that no reader needs.
+//! The retention policy: how long a track's ring buffer holds objects that no reader needs.
 
 use std::time::Instant;
 
@@ -13,10 +13,11 @@ const ENTRY_BYTES: usize = 128;
 pub(in crate::relay) enum Retention {
     /// The objects within the limits of the [`RingConfig`](super::RingConfig).
     Recent,
-    /// Also older objects if they are small, as long as the ring has room. Minutes of a feed fit into one ring.
+    /// Also older objects if they are small, as long as the ring has room. Minutes of a log or of sensor readings fit into one
+    /// ring.
     Small,
-    /// All that [`Retention::Small`] holds, and also the objects that the publication keeps, in at most `room` bytes of memory.
-    /// Newer publications of the track have `newer_bytes` of payload, which count towards a kept size.
+    /// All that [`Retention::Small`] holds, and also the objects within the publication's retention `keep`, in at most `room`
+    /// bytes of memory. Newer publications of the track have `newer_bytes` of payload, which count towards a kept size.
     Kept { keep: Keep, room: usize, newer_bytes: usize },
 }
 
@@ -74,7 +75,7 @@ impl Ring {
         self.config.bytes_hard_max().saturating_add(self.history_bytes())
     }
 
-    /// The most bytes that the ring holds because the publication is kept.
+    /// The most bytes that the ring holds because the publication has a retention.
     pub(in crate::relay) fn history_bytes(&self) -> usize {
         match self.retention {
             Retention::Recent | Retention::Small => 0,

@@ -1,4 +1,5 @@
-//! The sealed (signature-verified) part of a signed track's ring, and the reading of whole groups.
+//! The verified part of a signed track's ring buffer. The origin signs its objects in *groups*, and a *seal* is the signature
+//! of one group. Entries after the last seal (the *tail*) may be forwarded, but not delivered to subscribers.
 
 use std::{collections::VecDeque, time::Instant};
 

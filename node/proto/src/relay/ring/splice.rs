@@ -1,4 +1,5 @@
-//! The holes of a ring: finding them, and filling them with objects that another member has kept.
+//! The *holes* of a track's ring buffer (ranges of objects that it lacks): finding them, and filling them with objects that
+//! were fetched from another node.
 
 use std::time::Instant;
 
@@ -79,8 +80,8 @@ impl Ring {
         samples.map(|entry| (entry.content.end(), entry.at)).collect()
     }
 
-    /// Inserts consecutive whole objects, each chunk with its arrival time. They must lie before the oldest object or within one
-    /// gap; otherwise nothing changes. Not for signed rings, whose seals refer to entries.
+    /// Inserts consecutive whole objects, each chunk with its arrival time. They must lie before the oldest object or within
+    /// one gap; otherwise nothing changes. Not for signed rings, whose signatures refer to entries.
     pub(in crate::relay) fn splice(&mut self, stretch: Vec<(Instant, Chunk)>) -> Option<Shift> {
         let (first_at, from) = stretch.first().map(|(at, chunk)| (*at, chunk.id))?;
         let (last_at, to) = stretch.last().map(|(at, chunk)| (*at, chunk.end()))?;
@@ -104,7 +105,7 @@ impl Ring {
             if position >= (Position { id: from, chunk: begun }) {
                 inserted.push((at, position.chunk, Content::Chunk(chunk)));
             } else if chunk.last {
-                // The holder has split the object into other chunks than its origin did.
+                // The other node has split the object into other chunks than its origin did.
                 return None;
             }
             position = next;

@@ -5,10 +5,11 @@
 //!
 //! | state | when | effect |
 //! |---|---|---|
-//! | *late* | the lag exceeds the limit, while acknowledgements keep coming | a window keeps the backlog in the ring, out of the buffers |
+//! | *late* | the lag exceeds the limit, while acknowledgements keep coming | a window keeps the backlog in the track's ring buffer, out of the sockets |
 //! | *slow* | the lag also exceeds twice the limit, and is not shrinking | the child skips the backlog |
 //!
-//! So a stalled process does not skip, because it sends no acknowledgements. An orphan that is catching up does not skip either.
+//! So a stalled process does not skip, because it sends no acknowledgements. A child that catches up after a change of parent
+//! does not skip either.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,7 @@
-//! The methods of a track that its [history](crate::relay::history) uses: retention, and the filling of holes.
+//! The methods of a track that its [history](crate::relay::history) uses: retention, and filling the holes of its ring buffer
+//! with objects from other nodes.
+//!
+//! A publication is *kept* if it has a retention. A *store* is the publisher's own copy of the objects on disk.
 
 use std::time::Instant;
 
@@ -11,12 +14,12 @@ use crate::relay::{
     ring::{Position, Retention},
 };
 
-/// Number of samples by which a holder tells the ages of its objects.
+/// Number of samples by which a node reports the ages of its objects.
 const AGE_SAMPLES: usize = 16;
 
 impl Track {
-    /// A track that this node publishes from object `from` on, because the publication has begun before the node's restart.
-    /// The track keeps all that it gets until [`Track::set_awaited`] says otherwise: members may lack any of it.
+    /// A track that this node publishes from object `from` on, because the publication has begun before the node's restart. The
+    /// track keeps all that it gets until [`Track::set_awaited`] says otherwise: other nodes may lack any of it.
     #[must_use]
     pub fn new_resumed_origin(config: TrackConfig, mode: Mode, from: u64) -> Self {
         let mut track = Self::with_role(config, mode, Integrity::None, from, true);
@@ -121,8 +124,8 @@ impl Track {
         self.ring.spans()
     }
 
-    /// The first stored object and the id after the last one, if they are worth preserving: other members can fetch them,
-    /// they have not all expired, and the publisher has no store.
+    /// The first stored object and the id after the last one, if they are worth preserving: other nodes can fetch them, they
+    /// have not all expired, and the publisher has no store.
     pub(crate) fn kept_range(&self, now: Instant) -> Option<(u64, u64)> {
         if !self.is_still_kept(now, 0) || self.integrity == Integrity::Signed || self.is_stored() {
             return None;
@@ -135,7 +138,7 @@ impl Track {
         self.ring.first_held(id)
     }
 
-    /// This publication as a part of the node's holdings. A fetch carries no seals, so a signed track offers no objects.
+    /// This publication as a part of the node's holdings. A fetch carries no signatures, so a signed track offers no objects.
     pub(crate) fn held(&self, now: Instant, epoch: u64) -> Held {
         let mut held = Held::without_objects(epoch, self.extent(), self.mode, self.keep());
         held.framing = self.framing;

@@ -1,12 +1,13 @@
-//! One epoch of a track at one node: the ring, its readers, and the objects that they still need.
+//! One publication of a track at one node: the ring buffer of its recent objects, its readers, and the objects that they still
+//! need.
 //!
 //! A reliable track avoids loss by aggregated cumulative acknowledgements: each node acknowledges to its parent the id below
 //! which it and its subtree have consumed everything (the minimum over its readers). The origin's minimum is the *stable* mark,
 //! which it sends down the tree. Every ring keeps the objects that are not stable, and the origin publishes at most one
-//! [`Window`] beyond the mark. So any parent that an orphan finds has the objects that it needs. A child that disconnects or
-//! falls silent keeps its *claim* (its unacknowledged objects) for [`TrackConfig::hold`], so that it can reattach elsewhere. The
-//! origin waits longer for a child whose row says that it is still seeking a parent, and while none of its readers answers
-//! ([`Track::set_orphans`]).
+//! [`Window`] beyond the mark. So any parent that an *orphan* (a node that has lost its parent) finds has the objects that it
+//! needs. A child that disconnects or falls silent keeps its *claim* (its unacknowledged objects) for [`TrackConfig::hold`], so
+//! that it can reattach elsewhere. The origin waits longer for a child that is still seeking a parent according to the gossiped
+//! peer table, and while none of its readers answers ([`Track::set_orphans`]).
 //!
 //! A live track waits for no reader. Rings keep only recent objects, and a reader gets a gap for objects that were evicted.
 //! A child whose link is slower than the track also gets gaps.
@@ -49,8 +50,8 @@ pub struct TrackConfig {
     pub hold: Duration,
     /// A reader of a reliable track is cut off if it consumes nothing for this long although objects are available.
     pub laggard: Duration,
-    /// The lag at which a reader of a live track skips to the newest start point. If the track has no start points, a child
-    /// that stays above this lag skips to the newest object.
+    /// The lag at which a reader of a live track skips to the newest start point (key frame). If the track has no start points,
+    /// a child that stays above this lag skips to the newest object.
     pub behind_max: Duration,
 }
 
@@ -75,16 +76,16 @@ impl TrackConfig {
     }
 }
 
-/// A change of the parent that delivers the objects. Used to measure how long a repair interrupted the data.
+/// A change of the parent that delivers the objects. Used to measure how long the loss of a parent interrupted the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Switch {
-    /// The ticket of the new parent.
+    /// The ticket of the new parent: the number that it issued when it accepted this node.
     pub ticket: u64,
     /// The time from the former parent's last chunk to the new parent's first chunk.
     pub gap: Duration,
 }
 
-/// Counters since the start of the epoch.
+/// Counters since the start of the publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// Objects received or published.
@@ -97,7 +98,7 @@ pub struct Counters {
     pub missing: u64,
 }
 
-/// One epoch of a track at one node.
+/// One publication of a track at one node.
 #[derive(Debug)]
 pub struct Track {
     config: TrackConfig,
@@ -113,7 +114,7 @@ pub struct Track {
     /// The id after the last gap.
     gap_end: Option<u64>,
     /// Whether the track's end is only a pause, so that the publisher may resume. If there is no end, it means that the
-    /// publication is suspended (*rests*).
+    /// publication is suspended.
     paused: bool,
     /// Whether a node that subscribed before the publication began has no parent yet.
     awaited: bool,
@@ -148,7 +149,8 @@ pub struct Track {
     switch: Option<Switch>,
 }
 
-/// Number of parent streams that are tracked: the current one, one on trial, and former ones with data still in flight.
+/// Number of parent streams that are tracked: the current one, one that is being tried as its replacement, and former ones with
+/// data still in flight.
 const PARENTS_MAX: usize = 4;
 /// Multiplies [`RingConfig::age_min`] for a reliable track. A live reader has no use for old objects, but a reliable reader
 /// needs them all. Its node may be frozen until its links time out, and then take another second to reconnect.
@@ -173,7 +175,7 @@ impl Track {
         Self::with_role(config, mode, Integrity::None, 0, true)
     }
 
-    /// As [`Track::new_origin`], for a signed track. The caller of [`Track::publish`] must seal each
+    /// As [`Track::new_origin`], for a signed track. The caller of [`Track::publish`] must sign (*seal*) each
     /// [`Track::next_group`].
     #[must_use]
     pub fn new_signing_origin(config: TrackConfig, mode: Mode) -> Self {
@@ -282,13 +284,13 @@ impl Track {
         self.stable
     }
 
-    /// Counters since the start of the epoch.
+    /// Counters since the start of the publication.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// The id after the newest object that is at least partly stored and, on a signed track, sealed.
+    /// The id after the newest object that is at least partly stored and, on a signed track, verified.
     #[must_use]
     pub fn newest(&self) -> u64 {
         match self.integrity {
@@ -316,7 +318,8 @@ impl Track {
     /// Stores a chunk from the parent stream with `ticket`. `position` is the chunk's position in the track.
     pub fn push(&mut self, now: Instant, ticket: u64, position: Position, chunk: Chunk) -> Push {
         let (count, completed, end) = (u64::from(chunk.count), u64::from(chunk.completed()), chunk.end());
-        // Count the objects that the ring already has. Only a run can be partly new and partly duplicate.
+        // Count the objects that the ring already has. Only a run (a batch of small objects) can be partly new and partly
+        // duplicate.
         let known = self.ring.next().id.saturating_sub(position.id).min(count);
         let appended = self.ring.appended();
         let pushed = self.ring.push(now, position, chunk);

@@ -1,4 +1,7 @@
 //! The publisher's side of a track: what may be published, and how it ends.
+//!
+//! On a reliable track, the publisher stays within a window beyond the *stable mark*, the id below which all subscribers have
+//! consumed everything. Unacknowledged objects wait in the ring buffer. An *orphan* is a node that has lost its parent.
 
 use std::time::{Duration, Instant};
 
@@ -46,11 +49,11 @@ impl Track {
     }
 
     /// Lets the window exceed [`TrackConfig::window_bytes`](super::TrackConfig::window_bytes) on a long, fast path, as far as
-    /// the members' rings allow. Call it after [`Track::set_keep`], and not if the publisher may resume: it replays no more
+    /// the other nodes' rings allow. Call it after [`Track::set_keep`], and not if the publisher may resume: it replays no more
     /// than the usual window.
     ///
-    /// It has no effect on a signed track, whose ring evicts whole groups, or on a kept one, whose slow subscribers use the
-    /// same reserve of the ring.
+    /// It has no effect on a signed track, whose ring evicts whole signed groups, or on one with a retention, whose slow
+    /// subscribers use the same reserve of the ring.
     pub fn extend_window(&mut self) {
         if self.integrity == Integrity::None && self.keep().is_none() {
             self.window.extend(self.config.ring.window_bytes_max());
@@ -78,9 +81,9 @@ impl Track {
         id
     }
 
-    /// Tells the window about the track's path. `links` is whether the track crosses links between machines, and
-    /// `levels` is the number of relay levels. While a lost child's claim is kept, `links == false` is ignored:
-    /// that subtree will come back.
+    /// Tells the window about the track's path. `links` is whether the track crosses links between machines, and `levels` is
+    /// the number of relay levels. While the track still waits for a lost child, `links == false` is ignored: that subtree will
+    /// come back.
     pub fn set_path(&mut self, links: bool, levels: u8) {
         if links || self.lost_claims.is_empty() {
             self.window.set_path(links, levels);
@@ -124,7 +127,7 @@ impl Track {
         self.paused = true;
     }
 
-    /// Ends the publication as interrupted; see [`Track::is_interrupted`]. On a signed track, seal everything first.
+    /// Ends the publication as interrupted; see [`Track::is_interrupted`]. On a signed track, sign everything first.
     pub fn interrupt(&mut self, now: Instant) {
         let next = self.ring.next().id;
         // Cannot fail: the gap starts at the next id.
@@ -195,7 +198,7 @@ impl Track {
         self.awaited
     }
 
-    /// The next group that the origin of a signed track must seal.
+    /// The next group of chunks that the origin of a signed track must sign.
     #[must_use]
     pub fn next_group(&self) -> Option<Group> {
         self.ring.next_group()

@@ -48,7 +48,8 @@ impl Pieces {
 impl Track {
     /// Sets whether this origin cuts objects by the track's rate. Otherwise it fills every chunk but the last.
     ///
-    /// A publication that may be resumed must not cut by rate: a member that has a part of an object relies on the same cuts.
+    /// A publication that may be resumed must not cut by rate: a node that has a part of an object relies on the same chunk
+    /// boundaries.
     pub const fn set_cut_by_rate(&mut self, is_cut_by_rate: bool) {
         self.pieces.is_cut_by_rate = is_cut_by_rate;
     }

@@ -35,20 +35,20 @@ impl Track {
         self.update_retention(self.acked());
     }
 
-    /// Suspends the publication (it *rests*): the publisher or its node stops gracefully, and the publication may continue later.
-    /// The notice travels down the tree after the last object.
+    /// Suspends the publication: the publisher or its node stops gracefully, and the publication may continue later. The notice
+    /// travels down the tree after the last object.
     pub const fn rest(&mut self) {
         self.paused |= self.end.is_none();
     }
 
-    /// Whether the publication [rests](Track::rest), so that its publisher's absence is expected.
+    /// Whether the publication [is suspended](Track::rest), so that its publisher's absence is expected.
     #[must_use]
     pub const fn is_resting(&self) -> bool {
         self.paused && self.end.is_none()
     }
 
-    /// Whether the publication rests, and loses nothing if it never goes on. A publisher without a store may have died with
-    /// objects while its node was stopped.
+    /// Whether the publication is suspended, and loses nothing if it never goes on. A publisher without a store may have died
+    /// with objects while its node was stopped.
     pub(in crate::relay) fn waits_in_store(&self) -> bool {
         self.is_resting() && self.is_stored()
     }
@@ -59,12 +59,12 @@ impl Track {
         self.end.is_none() && !self.waits_in_store()
     }
 
-    /// Ends the suspension. A parent says anew on each stream whether the publication rests.
+    /// Ends the suspension. A parent says anew on each stream whether the publication is suspended.
     pub const fn wake(&mut self) {
         self.paused &= self.end.is_some();
     }
 
-    /// Turns the origin's track into that of an ordinary member.
+    /// Turns the origin's track into that of an ordinary subscriber or relay.
     pub const fn resign(&mut self) {
         self.origin = false;
         self.needed = None;
@@ -78,7 +78,7 @@ impl Track {
         is_alike && self.end.is_none() && next.chunk == 0 && next.id <= replayed.ring.next().id
     }
 
-    /// Makes this node the origin, and adds what `replayed` has beyond this ring. The readers keep their places.
+    /// Makes this node the origin, and adds what `replayed` has beyond this ring buffer. The readers keep their positions.
     pub fn adopt(&mut self, now: Instant, mut replayed: Self) {
         self.resign();
         self.set_keep(replayed.keep());

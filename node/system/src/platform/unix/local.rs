@@ -232,7 +232,7 @@ impl Endpoint {
         if self.bound.take().is_some() {
             logging::info!(path = %self.path.display(), "the socket file is gone; it will be recreated as soon as possible");
         }
-        // The folder above the node's own is the system's or the user's to make.
+        // The node recreates only its own folder. The one above it is made by the system or the user.
         let folder = folder_of(&self.path);
         let needed = if self.owns_folder { folder_of(folder) } else { folder };
         if !needed.is_dir() {

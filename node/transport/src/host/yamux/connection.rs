@@ -51,8 +51,8 @@ pub(in super::super) fn driving<T>(read: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Whether this is the first call within [`driving`]. A stream in a circuit must not drive the connection that carries
-/// the circuit.
+/// Whether this is the first call within [`driving`]. A stream in a circuit (a relayed connection) must not drive the
+/// connection that carries the circuit.
 pub(super) fn is_driving() -> bool {
     DRIVING.take()
 }

@@ -1,4 +1,5 @@
-//! A stream of the muxer: it [drives](super::connection) its connection.
+//! A stream of the Yamux muxer. Its reads and writes do the socket I/O themselves, which is called [driving](super::connection)
+//! the connection.
 
 use std::{
     fmt,

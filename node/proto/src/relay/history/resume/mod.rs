@@ -18,7 +18,7 @@ pub enum Fault {
     Conflict,
     /// The node has a publication of the track, and does not let this request continue it.
     AlreadyPublished,
-    /// The publication has forked, or another one has replaced it.
+    /// The publisher was restored from a snapshot and reuses object ids, or another publication has replaced this one.
     TakenOver,
     /// The request is wrong, and would fail again.
     Invalid,
@@ -49,7 +49,7 @@ pub enum Step {
     WaitForTrack,
     /// Repeat the request when the other publisher has ended, however long that takes.
     StandBy,
-    /// The publication cannot be continued. Forget its epoch, and begin another one.
+    /// The publication cannot be continued. Forget its epoch (its number), and begin another one.
     BeginAgain,
     /// Report the fault, and end.
     GiveUp,
@@ -151,7 +151,7 @@ impl Resume {
     }
 
     fn on_other_publisher(&mut self, now: Instant) -> Step {
-        // Without a store, a publication cannot be continued after another one.
+        // Without a copy on disk, a publication cannot be continued after another one.
         if self.is_standby && (self.is_stored || self.phase != Phase::Begun) {
             return Step::StandBy;
         }

@@ -1,8 +1,8 @@
-//! Catch-up reads from disk, for the origin's readers of a publication whose store
-//! [serves](crate::relay::history::Keep::is_served) it.
+//! Catch-up reads from disk at the origin. They need a publisher with a *store*, its own copy of the objects such as a log
+//! file, which [serves](crate::relay::history::Keep::is_served) the publication.
 //!
 //! Each reader has a cursor of its own. The publisher waits only for the most advanced one. A reader that falls out of the ring
-//! gets its objects from the store, so it blocks nobody and misses nothing.
+//! buffer gets its objects from the store, so it blocks nobody and misses nothing.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -128,8 +128,8 @@ impl Track {
         self.readers.values().any(|reader| self.lacks(reader.cursor.id()))
     }
 
-    /// Handles the store's answer to a request for the object `wanted`. `borrower` is the reader for which it was asked.
-    pub fn take_stored(&mut self, wanted: u64, objects: &StoredObjects, borrower: Option<ReaderId>) {
+    /// Handles the store's answer to a request for the object `wanted`. `requester` is the reader for which it was asked.
+    pub fn take_stored(&mut self, wanted: u64, objects: &StoredObjects, requester: Option<ReaderId>) {
         let Some(store) = &mut self.store else { return };
         if objects.first > wanted {
             let gap = (wanted, objects.first.min(self.ring.next().id));
@@ -142,7 +142,7 @@ impl Track {
             }
         }
         let newest = self.ring.next().id;
-        let reader = borrower.and_then(|name| self.readers.get_mut(&name));
+        let reader = requester.and_then(|name| self.readers.get_mut(&name));
         if let Some(reader) =
             reader.filter(|it| it.cursor.id() == objects.first && !it.is_in_object && objects.first < newest)
         {

@@ -1,5 +1,6 @@
-//! The claims of readers. A *claim* holds the objects of a reliable track that its reader has not acknowledged, and outlasts a
-//! lost reader for a while.
+//! Which readers the publisher of a reliable track waits for. A reader's *claim* pins the objects in the ring buffer that it
+//! has not acknowledged. It outlasts a lost reader for a while, so that an *orphan* (a node that has lost its parent) can
+//! reattach elsewhere without a loss.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::relay::epochs::ORPHAN_WAIT_MAX;
 /// Maximum number of claims kept for lost readers; the oldest is evicted.
 const LOST_CLAIMS_MAX: usize = 64;
 
-/// After a child is lost, its row may show its old place in the tree for this long.
+/// After a child is lost, the gossiped peer table may show its old place in the tree for this long.
 const ROW_UPDATE_DELAY: Duration = Duration::from_millis(300);
 
 impl Track {
@@ -33,8 +34,8 @@ impl Track {
         // Keep the claim even if the reader had consumed everything: it needs the objects published until it is back.
         let mut later = self.readers.range(name..).map(|(_, other)| other);
         let is_back = reader.owner.is_some() && later.any(|other| other.owner == reader.owner && other.has_claim());
-        // Keep the claim of the origin's last child, which may have moved into a loop. Without any claim, the publisher
-        // would overrun every ring.
+        // Keep the claim of the origin's last child, which may have moved below one of its own descendants. Without any claim,
+        // the publisher would overrun every ring.
         let was_last = reader.kind == ReaderKind::Child && self.is_origin_alone();
         if (hold || was_last && self.hurried) && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
             if self.lost_claims.len() == LOST_CLAIMS_MAX {

@@ -1,4 +1,7 @@
-//! The readers of a track (children and local subscribers): their positions, and how slow readers are handled.
+//! The readers of a track (children and local subscribers): their positions in its ring buffer, and how slow ones are handled.
+//!
+//! A reader has a *claim* if the publisher of a reliable track waits for it. An object is *stable* once all subscribers have
+//! consumed it. A *start point* is an object at which a viewer can begin, such as a key frame.
 
 use std::{
     collections::VecDeque,
@@ -32,7 +35,7 @@ pub enum Start {
     Newest,
     /// At the oldest stored object.
     Oldest,
-    /// At the first object that is not stable; a relay needs these objects to adopt orphans.
+    /// At the first object that is not stable; a relay needs these objects to adopt the children of a failed relay.
     Stable,
     /// At this object.
     Id(u64),
@@ -91,8 +94,8 @@ pub(super) struct Reader {
     cut_off: bool,
     /// Whether the reader's claim is suspended, because the child has been silent for too long.
     lapsed: bool,
-    /// Whether the reader has begun in the history of a kept publication, and has not reached the newest object yet. Until then
-    /// it has no claim: the publisher and the other readers do not wait for it.
+    /// Whether the reader has begun in the retained history of a publication, and has not reached the newest object yet. Until
+    /// then it has no claim: the publisher and the other readers do not wait for it.
     is_catching_up: bool,
     /// Whether the reader is a local one that the history would serve for another two windows. Nobody waits for it meanwhile.
     is_exempt: bool,
@@ -164,7 +167,7 @@ impl Reader {
         grew
     }
 
-    /// Whether the reader has no partial object or unsealed group, so that sending may pause here.
+    /// Whether the reader has no partial object or group of objects without its signature, so that sending may pause here.
     const fn is_at_boundary(&self) -> bool {
         !self.is_in_object && self.cursor.is_between_groups()
     }
@@ -342,7 +345,7 @@ impl Track {
             return None;
         }
         let start = self.marks.between(told, self.readers.get(&name)?.cursor.id())?;
-        // On a signed track no seal covers the header's copy, so announce only start points without a header.
+        // On a signed track no signature covers the header's copy, so announce only start points without a header.
         (self.integrity == Integrity::None || start.header.0 == start.header.1).then_some(start)
     }
 
@@ -366,8 +369,8 @@ impl Track {
         deferred && self.readers.values().filter(first).any(|reader| self.ring.lags(&reader.cursor) > DEFER_LAG)
     }
 
-    /// Returns a reader's next frame. Runs are returned whole, but a live subscriber gets single objects, since it may have
-    /// to skip the rest of a run. For an unknown `name` the result is [`Read::CutOff`].
+    /// Returns a reader's next frame. A run (a batch of small objects) is returned whole, but a live subscriber gets single
+    /// objects, since it may have to skip the rest of a run. For an unknown `name` the result is [`Read::CutOff`].
     pub fn read(&mut self, name: ReaderId) -> Read {
         if !self.has_store() {
             return self.read_ring(name);
@@ -519,8 +522,8 @@ impl Track {
     }
 
     /// Makes lagging readers skip to the newest start point. Without start points, only slow children skip, to the newest
-    /// object. Time before a reader was opened does not count as lag: an orphan starts behind after its repair, and then
-    /// catches up. Returns whether a blocked child may receive data again.
+    /// object. Time before a reader was opened does not count as lag: a child that has changed its parent starts behind, and
+    /// then catches up. Returns whether a blocked child may receive data again.
     fn skip_behind(&mut self, now: Instant) -> bool {
         let (start, newest, limit) = (self.marks.newest(&self.ring), self.newest_whole(), self.config.behind_max);
         // A run has the arrival time of its newest object, so a growing run would hide the lag.

@@ -1,11 +1,12 @@
-//! Slow-consumer detection: when a local subscriber of a live track without start points skips to the newest object.
+//! Slow-consumer detection: when a local subscriber of a live track without start points (key frames) skips to the newest
+//! object.
 //!
 //! Its *lag* is the time between the arrivals of its next object and of the newest one, so a burst is no lag. Lag alone is no
 //! reason to skip: a subscriber that has stalled, or has begun with old objects, may catch up.
 
 use std::time::{Duration, Instant};
 
-/// A slow subscriber is trusted again after this multiple of the limit without a skip.
+/// A slow subscriber no longer counts as slow after this multiple of the limit without a skip.
 const MEMORY_FACTOR: u32 = 5;
 
 /// How a local subscriber keeps up.

@@ -14,6 +14,7 @@ pub(crate) struct Progress {
     pub(crate) consumed: u64,
     /// When `consumed` last grew, or the subscriber had nothing left to consume.
     pub(crate) progress_at: Instant,
+    /// Whether the publisher of a reliable track waits for the subscriber.
     pub(crate) has_claim: bool,
     pub(crate) is_cut_off: bool,
 }
@@ -31,7 +32,7 @@ impl Track {
         })
     }
 
-    /// The claims of children, connected or lost, each as `(first object that is not acknowledged, child)`.
+    /// The acknowledged positions of children, connected or lost, each as `(first object that is not acknowledged, child)`.
     pub(crate) fn child_claims(&self) -> impl Iterator<Item = (u64, PeerId)> {
         let connected = self.readers.values().filter(|reader| reader.has_claim());
         let connected = connected.filter_map(|reader| Some((reader.acked, reader.owner?.0)));
@@ -49,7 +50,8 @@ impl Track {
         self.origin
     }
 
-    /// Ends the origin's open run. A run has the arrival time of its newest object, so a growing run hides a reader's lag.
+    /// Ends the batch of small objects that the origin is gathering. A batch has the arrival time of its newest object, so a
+    /// growing one hides a reader's lag.
     pub(crate) fn close_open_run(&mut self) {
         self.ring.close_open_run();
     }
