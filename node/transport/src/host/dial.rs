@@ -161,7 +161,7 @@ impl Dials {
 /// Addresses that lead to this host itself.
 #[derive(Debug, Default)]
 pub(super) struct OwnAddresses {
-    listening: BTreeSet<Multiaddr>,
+    pub(super) listening: BTreeSet<Multiaddr>,
     learnt: BTreeMap<Multiaddr, Instant>,
 }
 

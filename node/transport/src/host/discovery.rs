@@ -75,7 +75,6 @@ pub(super) fn kademlia(protocol: StreamProtocol, me: Libp2pId) -> kad::Behaviour
 pub(super) struct Discovery {
     mdns: Option<Mdns>,
     pub(super) neighbours: Neighbours,
-    listening: BTreeSet<Multiaddr>,
     identify_version: String,
     kad_protocol: StreamProtocol,
     queued: BTreeMap<Libp2pId, BTreeSet<Multiaddr>>,
@@ -95,7 +94,6 @@ impl Discovery {
         Self {
             mdns,
             neighbours: Neighbours::new(now),
-            listening: BTreeSet::new(),
             identify_version,
             kad_protocol,
             queued: BTreeMap::new(),
@@ -105,20 +103,10 @@ impl Discovery {
         }
     }
 
-    /// Adds a listen address to those announced by mDNS.
-    pub(super) fn on_listen(&mut self, address: Multiaddr) {
-        self.listening.insert(address);
-        self.update_mdns_addresses();
-    }
-
-    pub(super) fn on_listen_closed(&mut self, address: &Multiaddr) {
-        self.listening.remove(address);
-        self.update_mdns_addresses();
-    }
-
-    fn update_mdns_addresses(&self) {
+    /// Sets the listen addresses that mDNS announces.
+    pub(super) fn set_listening(&self, addresses: &BTreeSet<Multiaddr>) {
         if let Some(mdns) = &self.mdns {
-            mdns.listen(self.listening.iter().cloned().collect());
+            mdns.listen(addresses.iter().cloned().collect());
         }
     }
 

@@ -1,7 +1,6 @@
 //! A negotiated stream, as the rest of the node sees it.
 
 use std::{
-    fmt,
     io::{self, IoSlice},
     pin::Pin,
     sync::Arc,
@@ -16,6 +15,7 @@ use super::yamux::driving;
 ///
 /// Dropping it without [`AsyncWrite::poll_close`] resets it. While the stream exists, it keeps its connection open and
 /// counts towards [`Limits::data_streams`](super::Limits::data_streams).
+#[derive(Debug)]
 pub struct Stream {
     inner: libp2p::Stream,
     drives: bool,
@@ -42,12 +42,6 @@ impl Stream {
     /// a data reader.
     pub const fn drive(&mut self) {
         self.drives = !self.on_link;
-    }
-}
-
-impl fmt::Debug for Stream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Stream")
     }
 }
 

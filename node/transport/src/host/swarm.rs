@@ -283,7 +283,7 @@ impl Driver {
             SwarmEvent::NewListenAddr { address, .. } => {
                 self.read_paths(Instant::now());
                 self.own.listen(address.clone());
-                self.discovery.on_listen(address.clone());
+                self.discovery.set_listening(&self.own.listening);
                 if resolve::dialable(&address).is_ok() {
                     self.outbox.push_back(HostEvent::Listening { address });
                 }
@@ -323,8 +323,9 @@ impl Driver {
 
     fn on_listen_closed(&mut self, address: Multiaddr) {
         self.read_paths(Instant::now());
-        self.discovery.on_listen_closed(&address);
-        if self.own.unlisten(&address) && resolve::dialable(&address).is_ok() {
+        let was_listening = self.own.unlisten(&address);
+        self.discovery.set_listening(&self.own.listening);
+        if was_listening && resolve::dialable(&address).is_ok() {
             self.outbox.push_back(HostEvent::ListenClosed { address });
         }
     }
