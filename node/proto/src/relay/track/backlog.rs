@@ -5,7 +5,7 @@
 //!
 //! | state | when | effect |
 //! |---|---|---|
-//! | *late* | the lag exceeds the limit, while acknowledgements keep coming | a window keeps the backlog in the track's ring buffer, out of the sockets |
+//! | *late* | the lag exceeds the limit, while acknowledgements keep coming | a window keeps the backlog out of the buffers |
 //! | *slow* | the lag also exceeds twice the limit, and is not shrinking | the child skips the backlog |
 //!
 //! So a stalled process does not skip, because it sends no acknowledgements. A child that catches up after a change of parent
