@@ -103,7 +103,8 @@ impl Library {
         arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
     ) -> Result<(Self, LibraryHandle), (PathBuf, LibraryError)> {
         let me = signer.me();
-        let (jobs, cx) = (Arc::new(Jobs::new(port.clone())), Arc::new(Context::new(me, port, data_dir)));
+        let cx = Arc::new(Context::new(me, port, data_dir));
+        let jobs = Arc::new(Jobs::new(cx.clone()));
         let (catalogs, peers) = watch::channel(PeerCatalogs::new(me));
         let (opening, opened) = mpsc::channel(1);
         let packages = Arc::new(Packages::new(cx.clone(), allow, peers, opening));

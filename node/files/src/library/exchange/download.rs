@@ -120,8 +120,7 @@ impl Fetch {
             let due = self.planner.poll_timeout().unwrap_or_else(|| Instant::now() + Duration::from_hours(1));
             tokio::select! {
                 biased;
-                () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.exchange.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
+                error = self.job.interrupted() => return Err(error),
                 results = self.disk.results() => {
                     now = Instant::now();
                     for input in results? {

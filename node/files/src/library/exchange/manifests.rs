@@ -81,8 +81,7 @@ impl Exchange {
             };
             tokio::select! {
                 found = ask => if let Some(manifest) = found { return Ok((manifest, liars)) },
-                () = job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
+                error = job.interrupted() => return Err(error),
             }
         }
     }

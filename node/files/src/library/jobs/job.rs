@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Mutex, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -26,7 +26,7 @@ use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
 
 use super::words::{Kind, Phase, State};
-use crate::library::{error::LibraryError, port::Port};
+use crate::library::{context::Context, error::LibraryError};
 
 /// Maximum number of peers that a job learns of from further offers of its package.
 const OFFERED_BY_MAX: usize = 512;
@@ -103,30 +103,30 @@ pub(crate) struct Job {
     is_withdrawn: AtomicBool,
     may_link: AtomicBool,
     started: Instant,
-    port: Port,
+    cx: Arc<Context>,
+    findings: Mutex<Findings>,
     status: Mutex<Status>,
 }
 
 /// What a job has learned about peers, and what it has to report to them or to its user.
 #[derive(Debug, Default)]
-struct Findings {
+pub(crate) struct Findings {
     /// The peers that have had the complete package at any time since the job began.
     past_holders: BTreeSet<PeerId>,
     /// The peers of every offer that the job has answered: those who pushed, and their other targets.
     offered_by: BTreeSet<PeerId>,
     /// At a receiver: what the transfer has done here.
-    outcome: Option<Outcome>,
+    pub(crate) outcome: Option<Outcome>,
     /// At a sender: the nodes that are targeted, and what has changed at each.
-    receivers: Vec<ReceiverView>,
+    pub(crate) receivers: Vec<ReceiverView>,
     /// At a sender: the first of the paths that could not be sent.
-    skipped: Vec<SkippedView>,
+    pub(crate) skipped: Vec<SkippedView>,
     /// Remarks for the pushing peer beside the outcome, such as on users' files that were renamed.
     remarks: Vec<String>,
 }
 
 #[derive(Debug)]
 struct Status {
-    findings: Findings,
     state: State,
     phase: Phase,
     bytes: u64,
@@ -148,12 +148,11 @@ impl Job {
         kind: Kind,
         package: PackageId,
         subject: Subject,
-        port: Port,
+        cx: Arc<Context>,
         pushed: Option<Pushed>,
     ) -> Self {
         let Title { name, version } = subject.title();
         let status = Status {
-            findings: Findings::default(),
             state: State::Running,
             phase: match kind {
                 Kind::Get | Kind::Install | Kind::Update => Phase::Manifest,
@@ -192,7 +191,8 @@ impl Job {
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),
             started: Instant::now(),
-            port,
+            cx,
+            findings: Mutex::default(),
             status: Mutex::new(status),
         }
     }
@@ -201,53 +201,34 @@ impl Job {
     pub(crate) fn report(&self) -> JobView {
         // The job is read first: once it has ended, its receivers are final.
         let view = self.view();
-        let Findings { receivers, skipped, .. } = &lock(&self.status).findings;
+        let Findings { receivers, skipped, .. } = &*self.findings();
         let (skipped, verdict) = (skipped.clone(), self.verdict.get().cloned());
         let changed = any_changed(receivers.iter().map(|receiver| receiver.changed));
         JobView { changed, receivers: receivers.clone(), skipped, dry_run: self.is_dry_run(), verdict, ..view }
     }
 
+    pub(crate) fn findings(&self) -> MutexGuard<'_, Findings> {
+        lock(&self.findings)
+    }
+
     /// Adds `peers` to those that have had the complete package.
     pub(crate) fn note_holders(&self, peers: impl IntoIterator<Item = PeerId>) {
-        lock(&self.status).findings.past_holders.extend(peers);
+        self.findings().past_holders.extend(peers);
     }
 
     pub(crate) fn past_holders(&self) -> BTreeSet<PeerId> {
-        lock(&self.status).findings.past_holders.clone()
+        self.findings().past_holders.clone()
     }
 
     /// Adds `peers` to those that have offered the package, or are said to have it.
     pub(crate) fn note_offered_by(&self, peers: impl IntoIterator<Item = PeerId>) {
-        let offered_by = &mut lock(&self.status).findings.offered_by;
+        let offered_by = &mut self.findings().offered_by;
         let room = OFFERED_BY_MAX.saturating_sub(offered_by.len());
         offered_by.extend(peers.into_iter().take(room));
     }
 
     pub(crate) fn offered_by(&self) -> BTreeSet<PeerId> {
-        lock(&self.status).findings.offered_by.clone()
-    }
-
-    pub(crate) fn set_outcome(&self, outcome: Outcome) {
-        lock(&self.status).findings.outcome = Some(outcome);
-    }
-
-    /// Changes the outcome, if the job has one.
-    pub(crate) fn amend_outcome(&self, amend: impl FnOnce(&mut Outcome)) {
-        if let Some(outcome) = &mut lock(&self.status).findings.outcome {
-            amend(outcome);
-        }
-    }
-
-    pub(crate) fn outcome(&self) -> Option<Outcome> {
-        lock(&self.status).findings.outcome.clone()
-    }
-
-    pub(crate) fn set_receivers(&self, receivers: Vec<ReceiverView>) {
-        lock(&self.status).findings.receivers = receivers;
-    }
-
-    pub(crate) fn set_skipped(&self, skipped: Vec<SkippedView>) {
-        lock(&self.status).findings.skipped = skipped;
+        self.findings().offered_by.clone()
     }
 
     pub(crate) fn view(&self) -> JobView {
@@ -329,6 +310,20 @@ impl Job {
         self.cancelled.cancel();
     }
 
+    /// Whether blocking work should go on: the job is not cancelled, and the node is not stopping.
+    pub(crate) fn keep_going(&self) -> bool {
+        !self.cancel.is_cancelled() && !self.cx.stop.is_cancelled()
+    }
+
+    /// Waits until the job is cancelled or the node stops, and returns the error that the job then ends with.
+    pub(crate) async fn interrupted(&self) -> LibraryError {
+        tokio::select! {
+            biased;
+            () = self.cancelled.cancelled() => LibraryError::Cancelled,
+            () = self.cx.stop.cancelled() => LibraryError::Unavailable,
+        }
+    }
+
     /// Asks the job to stop because its pusher no longer wants it. The pieces of a transfer stay for a repeat.
     pub(crate) fn withdraw(&self) {
         self.is_withdrawn.store(self.is_transfer(), Ordering::Relaxed);
@@ -371,12 +366,12 @@ impl Job {
     }
 
     pub(crate) fn add_remark(&self, remark: String) {
-        lock(&self.status).findings.remarks.push(remark);
+        self.findings().remarks.push(remark);
     }
 
     /// The remarks for the pushing peer, on one line.
     pub(crate) fn remark(&self) -> String {
-        lock(&self.status).findings.remarks.join(", and ")
+        self.findings().remarks.join(", and ")
     }
 
     /// Appends the remarks to the `text` of a failure, since the pushing peer asks for them only after a success.
@@ -404,7 +399,7 @@ impl Job {
             bytes_total: status.bytes_total,
         };
         drop(status);
-        self.port.tell(event);
+        self.cx.port.tell(event);
     }
 
     /// Marks the job as running in `phase`.

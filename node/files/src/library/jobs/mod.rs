@@ -17,7 +17,7 @@ pub(crate) use self::{
     job::{Job, Pushed, Recorded},
     words::Phase,
 };
-use super::{error::LibraryError, port::Port};
+use super::{context::Context, error::LibraryError};
 
 /// Maximum number of running or waiting jobs, apart from the transfers of this node.
 const RUNNING_MAX: usize = 64;
@@ -29,15 +29,14 @@ const ENDED_MAX: usize = 256;
 /// The running and the recently finished jobs.
 #[derive(Debug)]
 pub(crate) struct Jobs {
-    port: Port,
+    cx: Arc<Context>,
     /// By id. The newest job is never removed, so no id is used twice.
     jobs: Mutex<BTreeMap<u64, Arc<Job>>>,
 }
 
 impl Jobs {
-    /// An empty list, whose jobs report their progress to `port`.
-    pub(crate) fn new(port: Port) -> Self {
-        Self { port, jobs: Mutex::default() }
+    pub(crate) fn new(cx: Arc<Context>) -> Self {
+        Self { cx, jobs: Mutex::default() }
     }
 
     /// Registers a new job. Fails if a job on the same title is running, or if too many jobs are.
@@ -80,7 +79,7 @@ impl Jobs {
             jobs.remove(&oldest);
         }
         let id = jobs.last_key_value().map_or(1, |(newest, _)| newest + 1);
-        let job = Arc::new(Job::new(id, kind, package, subject, self.port.clone(), pushed));
+        let job = Arc::new(Job::new(id, kind, package, subject, Arc::clone(&self.cx), pushed));
         jobs.insert(id, Arc::clone(&job));
         Ok(job)
     }

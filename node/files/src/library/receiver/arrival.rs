@@ -130,8 +130,7 @@ impl Receiver {
         tokio::select! {
             biased;
             turn = self.turn(root, folder) => Ok(turn),
-            () = job.cancelled.cancelled() => Err(LibraryError::Cancelled),
-            () = self.cx.stop.cancelled() => Err(LibraryError::Unavailable),
+            error = job.interrupted() => Err(error),
         }
     }
 
@@ -188,7 +187,9 @@ impl Receiver {
             Some(Err(_)) | None => "is still running".to_owned(),
         };
         let text = format!("the files have arrived, but its --library-on-arrival program {reason}");
-        job.amend_outcome(|outcome| outcome.program_failure = Some(reason));
+        if let Some(outcome) = &mut job.findings().outcome {
+            outcome.program_failure = Some(reason);
+        }
         Err(LibraryError::ProgramFailed(job.with_remarks(text)))
     }
 

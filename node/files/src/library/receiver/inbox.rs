@@ -74,12 +74,12 @@ impl Delivered {
         if let Some(name) = self.set_aside.as_deref().and_then(Path::file_name) {
             job.add_remark(format!("what was changed in its inbox {verb} {}", name.display()));
         }
-        job.amend_outcome(|outcome| {
+        if let Some(outcome) = &mut job.findings().outcome {
             outcome.path = self.place.display().to_string();
             if self.is_new && !outcome.changes.is_any() {
                 outcome.changes.added = 1;
             }
-        });
+        }
     }
 }
 

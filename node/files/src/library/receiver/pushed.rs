@@ -173,7 +173,7 @@ impl Receiver {
     /// What the last job on the pushed `package` has done here.
     pub(crate) fn push_report(&self, package: PackageId) -> PushReport {
         let job = self.jobs.last_on_package(package);
-        let outcome = job.as_ref().and_then(|job| job.outcome());
+        let outcome = job.as_ref().and_then(|job| job.findings().outcome.clone());
         let place = self.packages.find_local(package).ok().map(|(root, folder, _)| {
             match (job.as_ref().and_then(|job| job.delivered.get()), &outcome) {
                 (Some(file), _) => Place::Inbox(file.display().to_string()),

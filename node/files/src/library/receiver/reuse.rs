@@ -82,7 +82,6 @@ pub(crate) fn fill(
     (root, old): (&Root, &[Places]),
     donors: &[Donor],
     job: &Job,
-    keep_going: &dyn Fn() -> bool,
 ) -> Result<(), LibraryError> {
     let manifest = Arc::clone(download.manifest());
     let missing = |download: &DiskDownload, piece: &Piece| !download.have().contains(*piece);
@@ -95,7 +94,7 @@ pub(crate) fn fill(
         }
     }
     let stored = download.have().iter().filter_map(|piece| manifest.locate(piece)).map(|at| u64::from(at.bytes)).sum();
-    let mut copier = Copier { download, job, keep_going, buffer: Vec::new(), stored };
+    let mut copier = Copier { download, job, buffer: Vec::new(), stored };
     // The hash of a piece depends on its offset, so a piece with the same hash is at the same offset in the donor's file.
     for donor in donors {
         for file in donor.manifest.files() {
@@ -126,7 +125,6 @@ fn piece_hashes(file: &FileEntry) -> &[Hash] {
 struct Copier<'a> {
     download: &'a mut DiskDownload,
     job: &'a Job,
-    keep_going: &'a dyn Fn() -> bool,
     buffer: Vec<u8>,
     /// Bytes that the download has.
     stored: u64,
@@ -148,7 +146,7 @@ impl Copier<'_> {
             return Ok(());
         };
         for piece in pieces {
-            if !(self.keep_going)() {
+            if !self.job.keep_going() {
                 return Ok(());
             }
             if !self.read(root, &file, piece) {

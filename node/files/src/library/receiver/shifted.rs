@@ -69,12 +69,11 @@ impl Receiver {
         };
         let asked = self.cx.stop.run_until_cancelled(job.cancelled.run_until_cancelled(ask)).await;
         let Some(bytes) = asked.flatten().flatten() else { return Ok(download) };
-        let (root, job, stop) = (Arc::clone(root), Arc::clone(job), self.cx.stop.clone());
+        let (root, job) = (Arc::clone(root), Arc::clone(job));
         self.cx
             .blocking(move || {
                 let sums = bytes.as_chunks().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
                 let anchors: BTreeMap<u32, u64> = anchored(&manifest).map(|piece| piece.0).zip(sums).collect();
-                let keep_going = || !job.cancel.is_cancelled() && !stop.is_cancelled();
                 for (file, path) in files {
                     let store = root.library.store();
                     let (Ok(old), Ok(Some(found))) = (store.open(&path, Access::Read), store.metadata(&path)) else {
@@ -84,8 +83,7 @@ impl Receiver {
                     let missing = pieces.clone().filter(|piece| !download.have().contains(Piece(*piece)));
                     let missing = missing.map(|piece| (piece - first, anchors.get(&piece).copied())).collect();
                     let old = Opened::Stored(Arc::clone(&root), old);
-                    let mut versions =
-                        OnDisk { old, download: &mut download, first, buffer: Vec::new(), keep_going: &keep_going };
+                    let mut versions = OnDisk { old, download: &mut download, first, buffer: Vec::new(), job: &job };
                     search(&mut versions, found.size, pieces.end - first, &missing)?;
                 }
                 Ok(download)
@@ -101,19 +99,21 @@ struct OnDisk<'a> {
     /// The number of the file's first piece in the package.
     first: u32,
     buffer: Vec<u8>,
-    keep_going: &'a dyn Fn() -> bool,
+    job: &'a Job,
 }
 
 impl Versions for OnDisk<'_> {
     type Error = TransactionError;
 
     fn read(&mut self, offset: u64, buffer: &mut [u8]) -> bool {
-        (self.keep_going)() && self.old.read(offset, buffer).is_some()
+        self.job.keep_going() && self.old.read(offset, buffer).is_some()
     }
 
     fn take(&mut self, piece: u32, offset: u64) -> Result<bool, TransactionError> {
         let piece = Piece(self.first + piece);
-        let Some(at) = self.download.manifest().locate(piece).filter(|_| (self.keep_going)()) else { return Ok(false) };
+        let Some(at) = self.download.manifest().locate(piece).filter(|_| self.job.keep_going()) else {
+            return Ok(false);
+        };
         self.buffer.resize(at.bytes as usize, 0);
         if self.old.read(offset, &mut self.buffer).is_none() {
             return Ok(false);

@@ -177,10 +177,9 @@ impl Receiver {
                     Some(attributes) => download.set_attributes(&attributes).map(|()| Some(attributes))?,
                     None => download.attributes()?,
                 };
-                let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
-                download.link_unchanged(&unchanged, &keep_going)?;
+                download.link_unchanged(&unchanged, &|| job.keep_going())?;
                 let old = [folder.clone(), path_of(&folder, INSTALLED_DIR)].map(Places::Package);
-                reuse::fill(&mut download, (&root, &old), &receiver.donors(&root, &folder), &job, &keep_going)?;
+                reuse::fill(&mut download, (&root, &old), &receiver.donors(&root, &folder), &job)?;
                 Ok((folder, purpose, Some((download, attributes))))
             })
             .await
@@ -217,8 +216,7 @@ impl Receiver {
         loop {
             tokio::select! {
                 () = pushed.proceed.cancelled() => return Ok(()),
-                () = job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
+                error = job.interrupted() => return Err(error),
                 () = sleep(TICK_INTERVAL) => {}
             }
             if pushed.silence() > PUSHER_TIMEOUT {

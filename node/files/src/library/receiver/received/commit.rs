@@ -44,9 +44,9 @@ pub(super) fn plan(
     to: &Destination,
     made: Made,
     known: (&mut Survey, Option<&Unfetched>),
-    keep_going: &dyn Fn() -> bool,
+    job: &Job,
 ) -> Result<Option<Update>, LibraryError> {
-    match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
+    match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| job.keep_going()) {
         Ok(mut update) => {
             update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
             // A revision that no node can store must not replace the one in effect.
@@ -87,7 +87,7 @@ impl Coming {
         let path = self.path_at(to).display().to_string();
         let top = to.root.path.join(&to.site.top).display().to_string();
         let earlier_sender = job.earlier_sender.get().copied().flatten();
-        job.set_outcome(Outcome { serial, path, top, earlier_sender, ..outcome });
+        job.findings().outcome = Some(Outcome { serial, path, top, earlier_sender, ..outcome });
     }
 }
 
@@ -106,11 +106,10 @@ impl Receiver {
         let turn = self.turn_for(job, (&to.root, &to.site.top)).await?;
         let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let touch_up = move |root: &Root| {
-            let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
             // Another transfer may have been committed meanwhile.
             let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
             let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
-            let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
+            let update = plan(&known, &at, made, (&mut Survey::default(), None), &running)?;
             let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
             let is_change = update.changes().is_any();
             if is_change {
@@ -148,10 +147,10 @@ impl Receiver {
         let root = Arc::clone(&planned.root);
         let clear = move |root: &Root| {
             let mut progress = lock(&progress);
-            let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+
             if let Some(to) = planned.chosen_again(&receiver.packages.writable_roots()?, &coming)?
                 && let Some(made) = coming.known_made(&to)
-                && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &keep_going)?
+                && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &job)?
             {
                 let changes = root.library.clear_away(update, &unfetched)?;
                 return Ok(progress.reception.handle_cleared(changes));
@@ -202,12 +201,12 @@ impl Receiver {
         };
         to.check_users_folder(&coming, &unfetched)?;
         let made = download.seal()?;
-        let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();
+
         let coming = self.without_hidden_copies(coming, &to);
-        let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), &keep_going)? else {
+        let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), job)? else {
             return Ok(Committed::Less(progress.reception.handle_overtaken()));
         };
-        if !keep_going() {
+        if !job.keep_going() {
             return Err(LibraryError::Cancelled);
         }
         let is_last = progress.reception.is_last(&unfetched);
@@ -276,7 +275,7 @@ impl Receiver {
                 at.root.remove_pending_run(&at.site.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
             }
-            let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+            let keep_going = || running.keep_going();
             let owe = || receiver.owe_for(&running, &coming, &at);
             let delivered =
                 receiver.deliver((&at.root, &at.site.top), coming.options().overwrite, (&owe, &keep_going))?;

@@ -17,14 +17,13 @@ impl Receiver {
     /// Notes what the transfer would change at `to`, and fails as the transfer would. Blocks.
     pub(super) fn dry_run(&self, job: &Job, coming: Coming, to: &Destination) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NoSource(format!("the links of {}", job.name));
-        let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();
         let overwrite = coming.options().overwrite;
         let coming = self.without_hidden_copies(coming, to);
         let library = &to.root.library;
         let made = coming.known_made(to).ok_or_else(unknown)?;
         let mut progress = Progress::default();
-        progress.next_step((&coming, to), SpaceCheck::default(), &keep_going)?;
-        let update = plan(&coming, to, made, (&mut progress.survey, None), &keep_going)?.ok_or_else(unknown)?;
+        progress.next_step((&coming, to), SpaceCheck::default(), job)?;
+        let update = plan(&coming, to, made, (&mut progress.survey, None), job)?.ok_or_else(unknown)?;
 
         let (effects, listed) = library.forecast(&update)?;
         let (shortfall, stayed) = (effects.shortfall("would arrive"), effects.remark_on_stayed());

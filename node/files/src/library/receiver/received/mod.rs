@@ -342,8 +342,7 @@ impl Receiver {
                     is_resumed,
                     may_insist: job.pushed.is_none() && job.recorded.get().is_none(),
                 };
-                let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
-                lock(&progress).next_step((&receiver.without_hidden_copies(coming, &to), &to), leeway, &keep_going)
+                lock(&progress).next_step((&receiver.without_hidden_copies(coming, &to), &to), leeway, &job)
             })
             .await
     }
@@ -360,7 +359,6 @@ impl Receiver {
         let (receiver, job, known, to) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let open = move || {
             let root = &to.root;
-            let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
             let (work, purpose) = root.reserve(Purpose {
                 package: job.package,
                 name: job.name.clone(),
@@ -382,7 +380,7 @@ impl Receiver {
             download.set_attributes(known.attributes())?;
             copy_made(&mut download, &to)?;
             let donors = receiver.donors(root, &to.site.top);
-            reuse::fill(&mut download, (root, &[Places::ReceivedFolder(to.site.clone())]), &donors, &job, &keep_going)?;
+            reuse::fill(&mut download, (root, &[Places::ReceivedFolder(to.site.clone())]), &donors, &job)?;
             job.note_holders(purpose.had_by.iter().copied());
             Ok((Fetched { download, work, unfetched }, purpose))
         };

@@ -34,7 +34,7 @@ impl Receiver {
         mut fetched: Fetched,
     ) -> Result<Fetched, LibraryError> {
         job.set_running(Phase::Fetching);
-        let (job, stop) = (Arc::clone(job), self.cx.stop.clone());
+        let job = Arc::clone(job);
         let copy = move || {
             let (download, manifest) = (&mut fetched.download, &snapshot.manifest);
             let changed = || LibraryError::Changed(format!("{} has changed while it was being sent", job.name));
@@ -49,7 +49,7 @@ impl Receiver {
                 }
                 let opened = snapshot.open(file).ok_or_else(unread)?;
                 for (piece, at) in missing.into_iter().filter_map(|piece| Some((piece, manifest.locate(piece)?))) {
-                    if job.cancel.is_cancelled() || stop.is_cancelled() {
+                    if !job.keep_going() {
                         download.checkpoint()?;
                         return Err(LibraryError::Cancelled);
                     }

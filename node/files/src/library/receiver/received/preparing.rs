@@ -7,7 +7,7 @@ use banyan_library::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Up
 use banyan_system::platform::files::{free_bytes, identity};
 
 use super::{Coming, commit::plan, site::Destination};
-use crate::library::{error::LibraryError, receiver::room};
+use crate::library::{error::LibraryError, jobs::Job, receiver::room};
 
 /// The allocation unit of a disk, in bytes.
 const BLOCK_BYTES: u64 = 4096;
@@ -40,14 +40,14 @@ impl Progress {
         &mut self,
         (coming, to): (&Coming, &Destination),
         leeway: SpaceCheck,
-        keep_going: &dyn Fn() -> bool,
+        job: &Job,
     ) -> Result<(Work, Unfetched), LibraryError> {
         let mut unfetched =
-            to.root.library.files_at_hand(to.at(), &coming.receipt, &mut self.survey, &mut |_| keep_going())?;
+            to.root.library.files_at_hand(to.at(), &coming.receipt, &mut self.survey, &mut |_| job.keep_going())?;
         to.check_users_folder(coming, &unfetched)?;
         // A refusal costs no download.
         let update = match coming.known_made(to) {
-            Some(made) if !to.is_new() => plan(coming, to, made, (&mut self.survey, None), keep_going)?,
+            Some(made) if !to.is_new() => plan(coming, to, made, (&mut self.survey, None), job)?,
             _ => None,
         };
         let manifest = &coming.receipt.manifest;

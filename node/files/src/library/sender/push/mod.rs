@@ -247,8 +247,7 @@ impl Push {
         self.exempt_far().await;
         loop {
             tokio::select! {
-                () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.sender.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
+                error = self.job.interrupted() => return Err(error),
                 Some((peer, event)) = inbox.recv() => {
                     self.on_event(peer, event);
                     for _ in 0..EVENT_BATCH_MAX {

@@ -34,7 +34,7 @@ impl Push {
         self.targets.handle_state(me, state);
         if let (Some(target), Some(job)) = (self.targets.get_mut(&me), job) {
             target.bytes = job.view().bytes;
-            target.outcome = job.outcome().filter(|_| has_ended);
+            target.outcome = job.findings().outcome.clone().filter(|_| has_ended);
             if target.is_done() {
                 target.place = job.delivered.get().map(|file| Place::Inbox(file.display().to_string()));
                 target.remark = Some(job.remark());

@@ -91,7 +91,7 @@ impl Push {
         let mut skipped = self.left_out.clone();
         skipped.extend(self.current().snapshot.skipped.iter().cloned());
         let listed = skipped.into_iter().take(SKIPPED_LISTED_MAX);
-        self.job.set_skipped(listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect());
+        self.job.findings().skipped = listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect();
     }
 
     /// Carries out the steps of the transfer until it has ended.
@@ -179,8 +179,7 @@ impl Push {
         let sender = Arc::clone(&self.sender);
         let _permit = tokio::select! {
             permit = sender.rounds.acquire() => permit,
-            () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-            () = sender.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
+            error = self.job.interrupted() => return Err(error),
         };
         match self.round().await {
             // Whether the transfer has failed is decided after the last round.
@@ -193,8 +192,7 @@ impl Push {
         self.job.set_waiting(Phase::Pushing);
         self.report_progress();
         tokio::select! {
-            () = self.job.cancelled.cancelled() => Err(LibraryError::Cancelled),
-            () = self.sender.cx.stop.cancelled() => Err(LibraryError::Unavailable),
+            error = self.job.interrupted() => Err(error),
             () = sleep(time) => self.check_transfer(),
         }
     }
@@ -239,7 +237,7 @@ impl Push {
         let Some(transfer) = &self.transfer else { return };
         let mut targets = self.targets.values();
         let inner = &transfer.snapshot.listing().place;
-        self.job.set_receivers(views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect());
+        self.job.findings().receivers = views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect();
     }
 
     /// Notes the other senders whose files this transfer replaces or removes. Its source may be the older one.
