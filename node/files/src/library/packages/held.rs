@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
@@ -19,11 +20,12 @@ use banyan_library::{
     version_file::Title,
 };
 use banyan_system::lock;
+use bytes::Bytes;
 
 use super::{
     Packages,
     root::{Content, Local, Root},
-    snapshot::{Snapshot, SnapshotFile},
+    snapshot::Snapshot,
 };
 use crate::fs_store::FsFile;
 
@@ -65,9 +67,10 @@ pub(crate) enum Held {
 #[derive(Debug)]
 pub(crate) enum Opened {
     Stored(Arc<Root>, FsFile),
-    Sent(Arc<Snapshot>, SnapshotFile),
-    /// The version file or the link list in the record of a received folder, or the copy of a file that is being rewritten.
-    Made(Vec<u8>),
+    /// The index of a file in the snapshot's listing, and the file if the node could open it.
+    Sent(Arc<Snapshot>, usize, Option<File>),
+    /// The generated version file or link list of a transfer, or the copy of a file that is being rewritten.
+    InMemory(Bytes),
 }
 
 impl Opened {
@@ -82,8 +85,8 @@ impl Opened {
                 }
                 Some(())
             }
-            Self::Sent(snapshot, file) => snapshot.read(file, offset, buffer),
-            Self::Made(bytes) => {
+            Self::Sent(snapshot, index, file) => snapshot.read((*index, file.as_ref()), offset, buffer),
+            Self::InMemory(bytes) => {
                 buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
                 Some(())
             }
@@ -151,7 +154,7 @@ impl Held {
         let root = match self {
             Self::Complete { root, .. } => root,
             Self::Partial(partial) => &partial.root,
-            Self::Sent(snapshot) => return Some(Opened::Sent(Arc::clone(snapshot), snapshot.open(file)?)),
+            Self::Sent(snapshot) => return snapshot.open(file),
         };
         let (entry, store) = (self.manifest().files().get(file)?, root.library.store());
         let opened = match self {
@@ -164,7 +167,7 @@ impl Held {
             }
             Self::Complete { local: Local { content: Content::Sent(received, _), .. }, .. } => {
                 if let Some(bytes) = received.made(entry) {
-                    return Some(Opened::Made(bytes.to_vec()));
+                    return Some(Opened::InMemory(Bytes::copy_from_slice(bytes)));
                 }
                 let path = received.place_of(file)?;
                 let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
@@ -174,7 +177,7 @@ impl Held {
                 if let Content::Made(_, _, rewritten) = &local.content
                     && let Some(bytes) = rewritten.read(file)
                 {
-                    return Some(Opened::Made(bytes));
+                    return Some(Opened::InMemory(bytes.into()));
                 }
                 let dir = root.library.place(folder).ok()??;
                 store.open(&path_of(&dir, entry.path.as_str()), Access::Read).ok().or_else(|| {

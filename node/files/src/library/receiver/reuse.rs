@@ -12,14 +12,11 @@ use banyan_library::{
 };
 
 use super::Receiver;
-use crate::{
-    fs_store::FsFile,
-    library::{
-        error::LibraryError,
-        exchange::DiskDownload,
-        jobs::Job,
-        packages::{Content, Root},
-    },
+use crate::library::{
+    error::LibraryError,
+    exchange::DiskDownload,
+    jobs::Job,
+    packages::{Content, Opened, Root},
 };
 
 /// Where the files of a manifest lie in a root, or may lie.
@@ -79,7 +76,7 @@ impl Receiver {
 /// Copies missing pieces from local files into `download`, which replaces the files at `old` in `root`. Blocks.
 pub(crate) fn fill(
     download: &mut DiskDownload,
-    (root, old): (&Root, &[Places]),
+    (root, old): (&Arc<Root>, &[Places]),
     donors: &[Donor],
     job: &Job,
 ) -> Result<(), LibraryError> {
@@ -113,6 +110,18 @@ pub(crate) fn fill(
     Ok(())
 }
 
+/// Writes `bytes` as `piece`, and syncs the download if that is due. Returns `false` if they do not match the piece's hash. Blocks.
+pub(super) fn write_piece(download: &mut DiskDownload, piece: Piece, bytes: &[u8]) -> Result<bool, TransactionError> {
+    match download.write_piece(Instant::now(), piece, bytes) {
+        Err(TransactionError::Piece(_)) => return Ok(false),
+        written => written?,
+    };
+    if download.is_checkpoint_due(Instant::now()) {
+        download.checkpoint()?;
+    }
+    Ok(true)
+}
+
 /// The hashes of a file's pieces, in order.
 fn piece_hashes(file: &FileEntry) -> &[Hash] {
     match file.size {
@@ -134,7 +143,7 @@ impl Copier<'_> {
     /// Tries to copy `pieces` from `file` at `places`. Pieces that are missing or differ are left to be downloaded.
     fn copy(
         &mut self,
-        root: &Root,
+        root: &Arc<Root>,
         (places, file): (&Places, &FileEntry),
         mut pieces: Vec<Piece>,
     ) -> Result<(), LibraryError> {
@@ -145,36 +154,18 @@ impl Copier<'_> {
         let Some(Ok(file)) = places.of(file).map(|path| root.library.store().open(&path, Access::Read)) else {
             return Ok(());
         };
+        let file = Opened::Stored(Arc::clone(root), file);
         for piece in pieces {
             if !self.job.keep_going() {
                 return Ok(());
             }
-            if !self.read(root, &file, piece) {
-                continue;
-            }
-            match self.download.write_piece(Instant::now(), piece, &self.buffer) {
-                Err(TransactionError::Piece(_)) => continue,
-                written => self.stored += u64::from(written?) * self.buffer.len() as u64,
-            }
-            self.job.set_bytes(self.stored, self.download.manifest().bytes());
-            if self.download.is_checkpoint_due(Instant::now()) {
-                self.download.checkpoint()?;
+            let Some(at) = self.download.manifest().locate(piece) else { continue };
+            self.buffer.resize(at.bytes as usize, 0);
+            if file.read(at.offset, &mut self.buffer).is_some() && write_piece(self.download, piece, &self.buffer)? {
+                self.stored += u64::from(at.bytes);
+                self.job.set_bytes(self.stored, self.download.manifest().bytes());
             }
         }
         Ok(())
-    }
-
-    /// Reads the bytes at the offset of `piece` from `file` into the buffer. Returns whether all of them could be read.
-    fn read(&mut self, root: &Root, file: &FsFile, piece: Piece) -> bool {
-        let Some(at) = self.download.manifest().locate(piece) else { return false };
-        self.buffer.resize(at.bytes as usize, 0);
-        let mut filled = 0;
-        while filled < self.buffer.len() {
-            match root.library.store().read_at(file, at.offset + filled as u64, &mut self.buffer[filled..]) {
-                Ok(read @ 1..) => filled += read,
-                _ => return false,
-            }
-        }
-        true
     }
 }

@@ -1,11 +1,7 @@
 //! Fills a download with pieces that have moved within their file since the version in place. Asks a source for the
 //! pieces' anchors, which are rolling checksums of their first bytes.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
@@ -17,7 +13,10 @@ use banyan_library::{
 };
 use tokio::time::timeout;
 
-use super::{Receiver, reuse::Places};
+use super::{
+    Receiver,
+    reuse::{Places, write_piece},
+};
 use crate::library::{
     error::LibraryError,
     exchange::DiskDownload,
@@ -118,13 +117,6 @@ impl Versions for OnDisk<'_> {
         if self.old.read(offset, &mut self.buffer).is_none() {
             return Ok(false);
         }
-        match self.download.write_piece(Instant::now(), piece, &self.buffer) {
-            Err(TransactionError::Piece(_)) => return Ok(false),
-            written => written?,
-        };
-        if self.download.is_checkpoint_due(Instant::now()) {
-            self.download.checkpoint()?;
-        }
-        Ok(true)
+        write_piece(self.download, piece, &self.buffer)
     }
 }

@@ -36,6 +36,7 @@ pub use self::{
     listing::{Listing, Unread},
     walk::Links,
 };
+use super::Opened;
 use crate::library::error::LibraryError;
 
 /// A request to the `send` command to read part of a file that the node cannot open.
@@ -80,15 +81,6 @@ pub(crate) struct Manner {
     pub(crate) rate: Option<u64>,
     pub(crate) terms: Terms,
     pub(crate) options: TransferOptions,
-}
-
-/// An open file of a snapshot.
-#[derive(Debug)]
-pub(crate) enum SnapshotFile {
-    /// The content of the version file or of the link list.
-    Made(Bytes),
-    /// A file's index in the listing, and the file if the node could open it.
-    Listed(usize, Option<File>),
 }
 
 /// Something that this node is sending.
@@ -306,31 +298,22 @@ impl Snapshot {
     }
 
     /// Opens the manifest's file with the index `file`. Blocks.
-    pub(crate) fn open(&self, file: usize) -> Option<SnapshotFile> {
+    pub(crate) fn open(self: &Arc<Self>, file: usize) -> Option<Opened> {
         let Some(index) = *self.listed.get(file)? else {
             let path = self.manifest.files().get(file)?.path.as_str();
-            return self
-                .made
-                .iter()
-                .find(|(made, _)| *made == path)
-                .map(|(_, bytes)| SnapshotFile::Made(bytes.clone()));
+            let (_, bytes) = self.made.iter().find(|(made, _)| *made == path)?;
+            return Some(Opened::InMemory(bytes.clone()));
         };
-        self.note(index, self.files.open(index)).map(|opened| SnapshotFile::Listed(index, opened))
+        let opened = self.note(index, self.files.open(index))?;
+        Some(Opened::Sent(Arc::clone(self), index, opened))
     }
 
-    /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
-    pub(crate) fn read(&self, file: &SnapshotFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
-        match file {
-            SnapshotFile::Made(bytes) => {
-                buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
-                Some(())
-            }
-            SnapshotFile::Listed(index, opened) => {
-                self.note(*index, self.files.read((*index, opened.as_ref()), offset, buffer))
-            }
-        }
+    /// Fills `buffer` from `offset` of the listing's file with the given index. `None` if that fails. Blocks.
+    pub(super) fn read(&self, (index, opened): (usize, Option<&File>), offset: u64, buffer: &mut [u8]) -> Option<()> {
+        self.note(index, self.files.read((index, opened), offset, buffer))
     }
 
+    /// Keeps the first failure to read a file, for [`Self::check`].
     fn note<T>(&self, file: usize, result: Result<T, ReadFault>) -> Option<T> {
         result.map_err(|fault| self.fault.get_or_init(|| (file, fault))).ok()
     }
@@ -453,11 +436,11 @@ mod tests {
                 answer.send(listing.read((file, &opened), offset, &mut buffer).map(|()| buffer)).expect("it waits");
             }
         });
-        let snapshot = pack(&hidden, Some(command)).expect("packs");
+        let snapshot = Arc::new(pack(&hidden, Some(command)).expect("packs"));
         let (file, mut buffer) = (snapshot.open(0).expect("opens"), [0; 4]);
-        snapshot.read(&file, 3, &mut buffer).expect("reads");
+        file.read(3, &mut buffer).expect("reads");
         assert_eq!((snapshot.manifest.id(), &buffer, snapshot.check()), (id, b"tent", Ok(())));
         reader.join().expect("it does not panic");
-        assert!(snapshot.read(&file, 0, &mut buffer).is_none() && snapshot.check().is_err(), "the command has ended");
+        assert!(file.read(0, &mut buffer).is_none() && snapshot.check().is_err(), "the command has ended");
     }
 }

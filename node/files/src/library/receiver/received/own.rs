@@ -3,10 +3,9 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::Instant,
 };
 
-use banyan_library::{piece::Piece, transaction::TransactionError};
+use banyan_library::piece::Piece;
 use banyan_system::platform::files::{canonical, identity};
 
 use super::{Fetched, site::resolve};
@@ -14,7 +13,7 @@ use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
     packages::{Listing, Snapshot},
-    receiver::Receiver,
+    receiver::{Receiver, reuse::write_piece},
 };
 
 impl Receiver {
@@ -54,16 +53,12 @@ impl Receiver {
                         return Err(LibraryError::Cancelled);
                     }
                     buffer.resize(at.bytes as usize, 0);
-                    snapshot.read(&opened, at.offset, &mut buffer).ok_or_else(unread)?;
-                    match download.write_piece(Instant::now(), piece, &buffer) {
-                        Err(TransactionError::Piece(_)) => return Err(changed()),
-                        written => written?,
-                    };
+                    opened.read(at.offset, &mut buffer).ok_or_else(unread)?;
+                    if !write_piece(download, piece, &buffer)? {
+                        return Err(changed());
+                    }
                     bytes += u64::from(at.bytes);
                     job.set_bytes(bytes, manifest.bytes());
-                    if download.is_checkpoint_due(Instant::now()) {
-                        download.checkpoint()?;
-                    }
                 }
             }
             Ok(fetched)
