@@ -10,6 +10,17 @@ pub(crate) fn threads() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
 }
 
+/// Runs `work` on up to `count` threads at once, and on the caller's in any case. The caller's result is the first. Blocks.
+pub(crate) fn on_threads<R: Send>(count: usize, work: impl Fn() -> R + Sync) -> Vec<R> {
+    thread::scope(|scope| {
+        let helpers: Vec<_> =
+            (1..count).filter_map(|_| thread::Builder::new().spawn_scoped(scope, &work).ok()).collect();
+        let mut all = vec![work()];
+        all.extend(helpers.into_iter().map(|helper| helper.join().unwrap_or_else(|panic| resume_unwind(panic))));
+        all
+    })
+}
+
 /// The results of `work` for consecutive parts of `items`, in order. A part has at least `part_min` items. Blocks.
 pub(crate) fn in_parts<T: Sync, R: Send>(items: &[T], part_min: usize, work: impl Fn(&[T]) -> Vec<R> + Sync) -> Vec<R> {
     if items.len() <= part_min {

@@ -1,9 +1,8 @@
 //! Makes many files durable by one `syncfs` of their whole file system. An `fsync` of each would cost more than writing them.
 
-use std::{
-    os::fd::OwnedFd,
-    sync::{Mutex, PoisonError},
-};
+use std::{os::fd::OwnedFd, sync::Mutex};
+
+use banyan_system::lock;
 
 /// Fewer files than this are synced one by one, which does not wait for the writes of other programs.
 const FILES_MIN: usize = 64;
@@ -24,7 +23,7 @@ impl DiskSync {
         }
         // The kernel reports a failed write only once, maybe to another download. So after a failure `syncfs` is never
         // used again.
-        let mut is_trusted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_trusted = lock(&self.0);
         *is_trusted = *is_trusted && system::sync(root);
         *is_trusted
     }

@@ -15,9 +15,7 @@ mod tests;
 
 use std::{
     fs::File,
-    panic::resume_unwind,
     sync::atomic::{AtomicUsize, Ordering},
-    thread,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -32,6 +30,8 @@ pub(crate) use unix::{keeps_inodes, name_of, text_of};
 pub use windows::{FsFile, FsStore};
 #[cfg(windows)]
 pub(crate) use windows::{keeps_inodes, name_of, text_of};
+
+use crate::parallel::on_threads;
 
 /// Maximum number of files that are synced concurrently.
 const SYNC_THREADS: usize = 16;
@@ -57,11 +57,5 @@ fn sync_together(
         }
         Ok(())
     };
-    thread::scope(|scope| {
-        let helpers = SYNC_THREADS.min(paths.len() / 4).saturating_sub(1);
-        let helpers: Vec<_> = (0..helpers).map(|_| scope.spawn(work)).collect();
-        let own = work();
-        let others = helpers.into_iter().map(|helper| helper.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        others.fold(own, Result::and)
-    })
+    on_threads(SYNC_THREADS.min(paths.len() / 4), work).into_iter().collect()
 }

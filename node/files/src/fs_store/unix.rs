@@ -419,20 +419,13 @@ impl Store for FsStore {
     }
 
     fn metadata(&self, path: &str) -> Result<Option<Metadata>, StoreError> {
-        let stat = if path.is_empty() {
-            fs::fstat(&self.root)
-        } else {
-            let (dir, name) = match self.open_parent(path) {
-                Err(error) if error.is_not_found() => return Ok(None),
-                place => place?,
+        if path.is_empty() {
+            return match fs::fstat(&self.root) {
+                Err(Errno::NOENT) => Ok(None),
+                stat => Ok(Some(self.described(&stat.map_err(to_store_error(path))?))),
             };
-            fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW)
-        };
-        let stat = match stat {
-            Err(Errno::NOENT) => return Ok(None),
-            stat => stat.map_err(to_store_error(path))?,
-        };
-        Ok(Some(self.described(&stat)))
+        }
+        Ok(self.status(path)?.map(|status| status.found))
     }
 
     fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {

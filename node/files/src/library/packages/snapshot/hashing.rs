@@ -4,13 +4,11 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, VecDeque},
     fs,
-    panic::resume_unwind,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
-    thread,
 };
 
 use banyan_gossip::sort;
@@ -171,16 +169,10 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
         Ok(found)
     };
     let work = || work().inspect_err(|_| next.store(pieces.len(), Ordering::Relaxed));
-    let threads = parallel::threads().min(pieces.len());
-    let mut found = thread::scope(|scope| {
-        let helpers: Vec<_> =
-            (1..threads).filter_map(|_| thread::Builder::new().spawn_scoped(scope, work).ok()).collect();
-        let mut found = work()?;
-        for helper in helpers {
-            found.extend(helper.join().unwrap_or_else(|panic| resume_unwind(panic))?);
-        }
-        Ok::<Vec<((usize, u64), Hash)>, LibraryError>(found)
-    })?;
+    let mut found: Vec<((usize, u64), Hash)> = Vec::new();
+    for of_thread in parallel::on_threads(parallel::threads().min(pieces.len()), work) {
+        found.extend(of_thread?);
+    }
     let mut unread = std::mem::take(&mut *lock(&unread));
     found.retain(|((file, _), _)| !unread.contains_key(file));
     sort::by_key(&mut found, |(place, _)| *place);
