@@ -57,7 +57,7 @@ impl Context {
 
     /// The core task's handle, which passes the streams of peers to `asking`.
     pub(crate) fn handle(&self, asking: mpsc::Sender<Asking>) -> LibraryHandle {
-        LibraryHandle::new(asking, self.stop.clone(), self.tasks.clone(), self.pace.clone())
+        LibraryHandle { asking, stop: self.stop.clone(), tasks: self.tasks.clone(), pace: self.pace.clone() }
     }
 
     /// Starts a task on the node's runtime. The library waits for it when it stops.

@@ -88,56 +88,49 @@ impl Library {
     pub fn start<'a>(
         signer: Signer,
         port: Port,
-        places: (&'a [PathBuf], Option<&'a Path>),
+        (folders, data_dir): (&'a [PathBuf], Option<&'a Path>),
         allow: AllowList,
         arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
     ) -> BoxFuture<'a, Result<(Self, LibraryHandle), (PathBuf, LibraryError)>> {
-        Box::pin(Self::open(signer, port, places, allow, arrivals))
-    }
+        Box::pin(async move {
+            let me = signer.me();
+            let cx = Arc::new(Context::new(me, port, data_dir));
+            let jobs = Arc::new(Jobs::new(cx.clone()));
+            let (catalogs, peers) = watch::channel(PeerCatalogs::new(me));
+            let (opening, opened) = mpsc::channel(1);
+            let packages = Arc::new(Packages::new(cx.clone(), allow, peers, opening));
+            let exchange = Arc::new(Exchange::new(cx.clone(), packages.clone()));
+            let records = Arc::new(Records::new(cx.clone(), exchange.clone(), signer));
+            let below = (packages.clone(), exchange.clone(), records.clone());
+            let (report_requests, requested_reports) = mpsc::channel(REQUESTS_MAX);
+            let receiver =
+                Arc::new(Receiver::new((cx.clone(), jobs.clone()), below.clone(), arrivals, report_requests));
+            let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), below, receiver.clone()));
+            cx.spawn(receiver.clone().resume_in_roots(opened));
+            cx.spawn_background(Box::pin(packages.clone().follow_folders()));
+            cx.spawn_background(Box::pin(exchange.clone().follow_catalogs(catalogs)));
+            cx.spawn_background(Box::pin(receiver.clone().restore_receipts()));
+            cx.spawn_background(Box::pin(receiver.clone().catch_up_after_absences()));
+            cx.spawn_background(Box::pin(records.clone().advertise()));
+            cx.spawn_background(Box::pin(records.clone().follow_peers()));
 
-    async fn open(
-        signer: Signer,
-        port: Port,
-        (folders, data_dir): (&[PathBuf], Option<&Path>),
-        allow: AllowList,
-        arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
-    ) -> Result<(Self, LibraryHandle), (PathBuf, LibraryError)> {
-        let me = signer.me();
-        let cx = Arc::new(Context::new(me, port, data_dir));
-        let jobs = Arc::new(Jobs::new(cx.clone()));
-        let (catalogs, peers) = watch::channel(PeerCatalogs::new(me));
-        let (opening, opened) = mpsc::channel(1);
-        let packages = Arc::new(Packages::new(cx.clone(), allow, peers, opening));
-        let exchange = Arc::new(Exchange::new(cx.clone(), packages.clone()));
-        let records = Arc::new(Records::new(cx.clone(), exchange.clone(), signer));
-        let below = (packages.clone(), exchange.clone(), records.clone());
-        let (report_requests, requested_reports) = mpsc::channel(REQUESTS_MAX);
-        let receiver = Arc::new(Receiver::new((cx.clone(), jobs.clone()), below.clone(), arrivals, report_requests));
-        let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), below, receiver.clone()));
-        cx.spawn(receiver.clone().resume_in_roots(opened));
-        cx.spawn_background(Box::pin(packages.clone().follow_folders()));
-        cx.spawn_background(Box::pin(exchange.clone().follow_catalogs(catalogs)));
-        cx.spawn_background(Box::pin(receiver.clone().restore_receipts()));
-        cx.spawn_background(Box::pin(receiver.clone().catch_up_after_absences()));
-        cx.spawn_background(Box::pin(records.clone().advertise()));
-        cx.spawn_background(Box::pin(records.clone().follow_peers()));
-
-        let (asking, asked) = mpsc::channel(INCOMING_STREAMS_MAX);
-        let handle = cx.handle(asking);
-        if let Err(failure) = packages.share_at_start(folders).await {
-            handle.stop().await;
-            return Err(failure);
-        }
-        // Start this only after the folders are open, or every transfer would seem to be missing.
-        cx.spawn_background(Box::pin(receiver.clone().keep_duties(requested_reports)));
-        if records.state().table.digest() != 0 {
-            // This node may be the only one that has a record.
-            cx.activate();
-        }
-        sender.resume_transfers();
-        let library = Self { cx, jobs, packages, exchange, records, sender, receiver };
-        library.cx.spawn(library.clone().serve(asked));
-        Ok((library, handle))
+            let (asking, asked) = mpsc::channel(INCOMING_STREAMS_MAX);
+            let handle = cx.handle(asking);
+            if let Err(failure) = packages.share_at_start(folders).await {
+                handle.stop().await;
+                return Err(failure);
+            }
+            // Start this only after the folders are open, or every transfer would seem to be missing.
+            cx.spawn_background(Box::pin(receiver.clone().keep_duties(requested_reports)));
+            if records.state().table.digest() != 0 {
+                // This node may be the only one that has a record.
+                cx.activate();
+            }
+            sender.resume_transfers();
+            let library = Self { cx, jobs, packages, exchange, records, sender, receiver };
+            library.cx.spawn(library.clone().serve(asked));
+            Ok((library, handle))
+        })
     }
 
     /// Serves each stream that a peer opens, until the node stops.
@@ -164,7 +157,7 @@ impl Library {
 
     /// Lets `remove` delete this node's recordings.
     pub fn set_recorder(&self, remove: RemoveRecording) {
-        self.receiver.set_recorder(remove);
+        let _ = self.receiver.recorder.0.set(remove);
     }
 
     /// Whether any folder has been shared since the node started.

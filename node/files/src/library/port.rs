@@ -16,6 +16,8 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use super::error::LibraryError;
+
 /// Capacity of the queue of requests from the library to the core task.
 const REQUESTS_MAX: usize = 64;
 /// Timeout for establishing a link.
@@ -105,22 +107,13 @@ pub struct Asking {
 /// The core task's handle to the library.
 #[derive(Debug)]
 pub struct LibraryHandle {
-    asking: mpsc::Sender<Asking>,
-    stop: CancellationToken,
-    tasks: TaskTracker,
-    pace: SharedPace,
+    pub(super) asking: mpsc::Sender<Asking>,
+    pub(super) stop: CancellationToken,
+    pub(super) tasks: TaskTracker,
+    pub(super) pace: SharedPace,
 }
 
 impl LibraryHandle {
-    pub(crate) const fn new(
-        asking: mpsc::Sender<Asking>,
-        stop: CancellationToken,
-        tasks: TaskTracker,
-        pace: SharedPace,
-    ) -> Self {
-        Self { asking, stop, tasks, pace }
-    }
-
     /// The rate limit that live tracks impose on the library.
     pub fn pace(&self) -> SharedPace {
         self.pace.clone()
@@ -168,60 +161,45 @@ impl Port {
     }
 
     /// Sends `request` to the core task. Does nothing once that task has stopped.
-    async fn send(&self, request: LibraryRequest) {
+    pub(crate) async fn send(&self, request: LibraryRequest) {
         let _ = self.requests.send(request).await;
+    }
+
+    /// Sends a request with a reply channel, and waits for the reply. `None` if the core task has stopped.
+    async fn request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> LibraryRequest) -> Option<T> {
+        let (reply, answer) = oneshot::channel();
+        self.send(request(reply)).await;
+        answer.await.ok()
     }
 
     /// The peers' rows; `None` if the peer table is still at revision `since`.
     pub(crate) async fn rows(&self, since: Option<u64>) -> Option<Rows> {
-        let (reply, answer) = oneshot::channel();
-        self.send(LibraryRequest::Rows { since, reply }).await;
-        answer.await.ok().flatten()
+        self.request(|reply| LibraryRequest::Rows { since, reply }).await?
+    }
+
+    /// The peers' rows as they are now. Fails if the node has stopped.
+    pub(crate) async fn current_rows(&self) -> Result<Rows, LibraryError> {
+        self.rows(None).await.ok_or(LibraryError::Unavailable)
     }
 
     /// The peers' positions, if there are several sites. See [`LibraryRequest::Positions`].
     pub(crate) async fn positions(&self, is_flowing: bool) -> Option<BTreeMap<PeerId, Position>> {
-        let (reply, answer) = oneshot::channel();
-        self.send(LibraryRequest::Positions { is_flowing, reply }).await;
-        answer.await.ok().flatten()
+        self.request(|reply| LibraryRequest::Positions { is_flowing, reply }).await?
     }
 
     /// Returns the `peers` whose paths have a queue. See [`LibraryRequest::WatchPaths`].
     pub(crate) async fn watch_paths(&self, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let (reply, answer) = oneshot::channel();
-        self.send(LibraryRequest::WatchPaths(peers, reply)).await;
-        answer.await.unwrap_or_default()
-    }
-
-    /// Reports the package bytes sent to each peer. See [`LibraryRequest::Served`].
-    pub(crate) async fn served(&self, served: BTreeMap<PeerId, u64>) {
-        if !served.is_empty() {
-            self.send(LibraryRequest::Served(served)).await;
-        }
+        self.request(|reply| LibraryRequest::WatchPaths(peers, reply)).await.unwrap_or_default()
     }
 
     /// All peers that the node knows, including those that are dead or have left.
     pub(crate) async fn peers(&self) -> Option<Vec<Peer>> {
-        let (reply, answer) = oneshot::channel();
-        self.send(LibraryRequest::Peers(reply)).await;
-        answer.await.ok()
+        self.request(LibraryRequest::Peers).await
     }
 
     /// The peers whose identity two machines have, because a data directory was copied.
     pub(crate) async fn twins(&self) -> Vec<PeerId> {
-        let (reply, answer) = oneshot::channel();
-        self.send(LibraryRequest::Twins(reply)).await;
-        answer.await.unwrap_or_default()
-    }
-
-    /// Advertises the digest `library` in this node's row, or that the node has no library.
-    pub(crate) async fn offer(&self, library: Option<LibraryDigest>) {
-        self.send(LibraryRequest::Offer(library)).await;
-    }
-
-    /// Advertises the `digest` of the transfer records in this node's row.
-    pub(crate) async fn advertise_records(&self, digest: u64) {
-        self.send(LibraryRequest::Records(digest)).await;
+        self.request(LibraryRequest::Twins).await.unwrap_or_default()
     }
 
     /// Sends an event to the node's user. The event is dropped if the request queue is full.
@@ -234,10 +212,6 @@ impl Port {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Link(peer, reply)).await;
         timeout(LINK_TIMEOUT, answer).await.ok()?.ok()
-    }
-
-    pub(crate) async fn release_link(&self, peer: PeerId) {
-        self.send(LibraryRequest::LetGo(peer)).await;
     }
 
     pub(crate) async fn open(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Result<Stream, OpenError> {

@@ -59,7 +59,7 @@ impl Library {
             return Err(LibraryError::Ambiguous { selector: name.to_owned(), choices: choices.collect() });
         }
         let Some((path, location)) = locations.pop_first() else { return Err(not_found(name)) };
-        let sender_label = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own.label;
+        let sender_label = self.cx.port.current_rows().await?.own.label;
         let withdrawal = Withdrawal { location: location.clone(), deletes, sender_label };
         self.records.publish(vec![Body::Withdrawn(withdrawal)]).await?;
         // Each node that answers has fetched the record first.
@@ -158,7 +158,7 @@ impl Library {
     /// Asks all live nodes for their reports.
     async fn survey(&self) -> Result<Survey, LibraryError> {
         let mut known = self.sender.known_nodes().await?;
-        let rows = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
+        let rows = self.cx.port.current_rows().await?;
         let keepers: Vec<PeerId> =
             rows.rows.into_iter().filter(|row| row.records.is_some()).map(|row| row.peer).collect();
         let by_version = |reports: Vec<Report>| reports.into_iter().map(|report| (report.version, report)).collect();

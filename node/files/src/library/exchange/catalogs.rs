@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::Exchange;
-use crate::library::packages::PeerCatalogs;
+use crate::library::{packages::PeerCatalogs, port::LibraryRequest};
 
 /// The interval between checks of the catalogs that peers advertise.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,9 @@ impl Exchange {
         loop {
             tokio::select! {
                 _ = tick.tick() => self.report_changes(&mut reported),
-                () = self.packages.digest_changed() => self.cx.port.offer(self.packages.digest()).await,
+                () = self.packages.digest_changed.notified() => {
+                    self.cx.port.send(LibraryRequest::Offer(self.packages.digest())).await;
+                }
                 Some((digest, is_taken)) = fetched.recv() => {
                     fetching.remove(&digest);
                     if is_taken {
@@ -54,7 +56,10 @@ impl Exchange {
                     }
                 }
             }
-            self.cx.port.served(self.sessions.take_served()).await;
+            let served = self.sessions.take_served();
+            if !served.is_empty() {
+                self.cx.port.send(LibraryRequest::Served(served)).await;
+            }
             if let Some(rows) = self.cx.port.rows(revision).await {
                 revision = Some(rows.revision);
                 // A catalog that another peer has too is taken without a fetch.
@@ -63,7 +68,7 @@ impl Exchange {
                 }
             }
             failed.retain(|_, at| at.elapsed() < CATALOG_RETRY);
-            let wanted = catalogs.borrow().wanted();
+            let wanted = catalogs.borrow().merged.wanted();
             for (digest, mut peers) in wanted {
                 if fetching.len() >= FETCHES_MAX {
                     break;
@@ -112,7 +117,7 @@ impl Exchange {
         while let Some(answer) = answers.next().await {
             let Some((peer, bytes)) = answer else { continue };
             let mut taken = Ok(());
-            catalogs.send_modify(|catalogs| taken = catalogs.handle_catalog(&bytes));
+            catalogs.send_modify(|catalogs| taken = catalogs.merged.handle_catalog(&bytes));
             match taken {
                 Ok(()) => return true,
                 Err(error) => logging::debug!(%peer, %error, "refused a catalog"),

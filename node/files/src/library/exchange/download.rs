@@ -330,9 +330,13 @@ impl Fetch {
         let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
         for peer in new {
             let commands = self.exchange.source(peer);
-            let attachment = Attachment::new(Arc::clone(&self.manifest), self.events.clone());
-            let attach = Command::Attach(self.job.id, attachment.passing_on(Arc::clone(&self.passing)));
-            if commands.try_send(attach).is_ok() {
+            let attachment = Attachment {
+                manifest: Arc::clone(&self.manifest),
+                events: self.events.clone(),
+                offer: None,
+                passing: Some(Arc::clone(&self.passing)),
+            };
+            if commands.try_send(Command::Attach(self.job.id, attachment)).is_ok() {
                 self.sources.insert(peer, commands);
             }
         }

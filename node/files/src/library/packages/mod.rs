@@ -61,8 +61,8 @@ pub(crate) struct Packages {
     /// Only the task that fetches catalogs changes these.
     peers: watch::Receiver<PeerCatalogs>,
     opened: mpsc::Sender<OpenedRoot>,
-    /// Notified when the digest for this node's row may have changed.
-    digest_changed: Notify,
+    /// Notified when the digest for this node's row may have changed. Only one task may wait on it.
+    pub(crate) digest_changed: Notify,
 }
 
 /// The places in which packages lie, and the last inventory of them.
@@ -151,11 +151,6 @@ impl Packages {
     pub(crate) fn digest(&self) -> Option<LibraryDigest> {
         let Holdings { folders, inventory, .. } = &*lock(&self.holdings);
         (!folders.is_empty() || !inventory.announced.entries().is_empty()).then(|| inventory.announced.digest())
-    }
-
-    /// Waits until the [digest](Self::digest) may have changed. Only one task may call this.
-    pub(crate) async fn digest_changed(&self) {
-        self.digest_changed.notified().await;
     }
 
     /// This node's advertised catalog, encoded, if its digest is `digest`.

@@ -7,7 +7,7 @@ use banyan_library::{
     Swarm,
     catalog::{
         Catalog, Holding,
-        merged::{ListedTitle, MergedCatalog, TakeError},
+        merged::{ListedTitle, MergedCatalog},
     },
     manifest::{Manifest, PackageId},
 };
@@ -18,7 +18,7 @@ use crate::library::port::Rows;
 /// The catalogs and labels of the live peers.
 #[derive(Debug)]
 pub(crate) struct PeerCatalogs {
-    merged: MergedCatalog,
+    pub(crate) merged: MergedCatalog,
     /// The digest in the row of each peer that has a library.
     digests: BTreeMap<PeerId, LibraryDigest>,
     /// Also that of this node.
@@ -46,16 +46,6 @@ impl PeerCatalogs {
         }
         std::mem::replace(&mut self.digests, digests) != self.digests
     }
-
-    /// Takes a catalog that a peer has sent.
-    pub(crate) fn handle_catalog(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
-        self.merged.handle_catalog(bytes)
-    }
-
-    /// The digests of the catalogs that are missing, each with the peers that advertise it.
-    pub(crate) fn wanted(&self) -> BTreeMap<[u8; 32], Vec<PeerId>> {
-        self.merged.wanted()
-    }
 }
 
 // Each method returns a copy: a caller that held the catalogs while it asked again would deadlock with their writer.
@@ -68,7 +58,8 @@ impl Packages {
     /// Whether this node has the catalogs that the peers advertise in `rows`.
     pub(crate) fn has_catalogs(&self, rows: &Rows) -> bool {
         let peers = self.peers.borrow();
-        rows.rows.iter().all(|row| peers.digests.get(&row.peer) == row.library.as_ref()) && peers.wanted().is_empty()
+        rows.rows.iter().all(|row| peers.digests.get(&row.peer) == row.library.as_ref())
+            && peers.merged.wanted().is_empty()
     }
 
     pub(crate) fn label(&self, peer: &PeerId) -> Option<String> {

@@ -93,17 +93,12 @@ impl Root {
         DEBTS.load(&self.library, &self.path)
     }
 
-    /// Blocks.
-    fn save_debts(&self, debts: &[PendingRun]) -> Result<(), LibraryError> {
-        DEBTS.save(&self.library, &debts)
-    }
-
     /// Removes the debt for `package` in `folder`, if there is one. Blocks.
     pub(super) fn remove_pending_run(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
         let _alone = lock(&self.debts_lock);
         let (struck, left): (Vec<PendingRun>, Vec<PendingRun>) =
             self.debts()?.into_iter().partition(|debt| debt.folder == folder && debt.package == package);
-        if struck.is_empty() { Ok(()) } else { self.save_debts(&left) }
+        if struck.is_empty() { Ok(()) } else { DEBTS.save(&self.library, &left) }
     }
 }
 
@@ -157,7 +152,7 @@ impl Receiver {
             )));
         }
         debts.push(debt);
-        root.save_debts(&debts)
+        DEBTS.save(&root.library, &debts)
     }
 
     /// Runs the program if a run is pending for the job's package in `folder`, and waits for it unless the job is

@@ -50,7 +50,7 @@ pub(crate) struct Receiver {
     /// The program to run when something that was pushed is in place.
     on_arrival: Option<PathBuf>,
     turns: Turns,
-    recorder: Recorder,
+    pub(super) recorder: Recorder,
     inbox: Option<Inbox>,
 }
 
@@ -68,11 +68,6 @@ impl Receiver {
     /// Whether `peer` may push to this node.
     pub(crate) fn accepts(&self, peer: &PeerId) -> bool {
         self.accept.permits(peer)
-    }
-
-    /// Lets jobs delete this node's recordings.
-    pub(crate) fn set_recorder(&self, remove: RemoveRecording) {
-        let _ = self.recorder.0.set(remove);
     }
 
     /// Begins to fetch `package`. The name of something that was sent means its newest transfer, unless `install` is set.

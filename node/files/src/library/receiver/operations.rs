@@ -66,13 +66,7 @@ impl Receiver {
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
         let job = self.jobs.begin(kind, package, subject, pushed)?;
-        self.run_fetch(&job, install);
-        Ok(job)
-    }
-
-    /// Starts the task of a `job` that fetches.
-    fn run_fetch(self: &Arc<Self>, job: &Arc<Job>, install: bool) {
-        let (receiver, running) = (Arc::clone(self), Arc::clone(job));
+        let (receiver, running) = (Arc::clone(self), Arc::clone(&job));
         self.cx.spawn(async move {
             let result = receiver.fetch_or_repair(&running, install).await;
             if let Err(error) = &result {
@@ -81,6 +75,7 @@ impl Receiver {
             running.end(result);
             receiver.exchange.announce();
         });
+        Ok(job)
     }
 
     /// Starts a job that verifies, uninstalls or removes a local package. If it `purges`, it deletes the user's files too.

@@ -15,7 +15,7 @@ use serde_bytes::{ByteBuf, Bytes};
 use tokio::time::{sleep, timeout};
 
 use super::Records;
-use crate::library::port::Rows;
+use crate::library::port::{LibraryRequest, Rows};
 
 /// The interval between checks of the digests that peers advertise.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +43,7 @@ impl Records {
         let mut changes = self.subscribe();
         loop {
             let digest = changes.borrow_and_update().table.digest();
-            self.cx.port.advertise_records(digest).await;
+            self.cx.port.send(LibraryRequest::Records(digest)).await;
             if changes.changed().await.is_err() {
                 return;
             }

@@ -277,11 +277,6 @@ impl Sender {
         })
     }
 
-    /// Drops the cached hashes of the source of `transfer`, so that the next transfer reads all its files.
-    fn distrust_hashes(&self, transfer: &Transfer) {
-        self.sent_hashes.forget(transfer.snapshot.listing());
-    }
-
     /// Starts the task of a transfer that is registered.
     fn launch(self: &Arc<Self>, job: Arc<Job>, transfer: Arc<Transfer>) {
         self.packages.add_snapshot(Arc::clone(&transfer.snapshot), None);

@@ -22,8 +22,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 impl Sender {
     /// The other nodes: those of the peer table, and the receivers that the transfer records name, unless they are forgotten.
     pub(crate) async fn known_nodes(&self) -> Result<Known, LibraryError> {
-        let Rows { rows: live, without_library, forgotten, .. } =
-            self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
+        let Rows { rows: live, without_library, forgotten, .. } = self.cx.port.current_rows().await?;
         let peers = self.cx.port.peers().await.ok_or(LibraryError::Unavailable)?;
         let state = self.records.state();
         let mut known: Known = state
@@ -72,7 +71,7 @@ impl Sender {
 
     /// This node as others know it.
     pub(crate) async fn own_entry(&self) -> Result<(Names, Availability), LibraryError> {
-        let own = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own;
+        let own = self.cx.port.current_rows().await?.own;
         let lacks_library = !self.packages.has_folders();
         Ok((Names { lacks_library, ..own }, if lacks_library { Availability::NoLibrary } else { Availability::Able }))
     }

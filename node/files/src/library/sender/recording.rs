@@ -46,7 +46,7 @@ impl Sender {
         if order.dry_run || order.keep_offering.is_some() || !order.standing {
             return Ok(());
         }
-        let sender_label = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own.label;
+        let sender_label = self.cx.port.current_rows().await?.own.label;
         // A source further inside its destination is left alone too, should this node match later.
         let is_source_in_place =
             self.receiver.source_in_place(&order.listing, location.into.as_deref()).await != Ok(None);

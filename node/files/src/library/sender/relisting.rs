@@ -15,7 +15,7 @@ impl Sender {
     pub(super) async fn relist(self: &Arc<Self>, transfer: &Transfer) -> Result<Arc<Transfer>, LibraryError> {
         let snapshot = Arc::clone(&transfer.snapshot);
         let list = move || {
-            let manner = snapshot.manner().clone();
+            let manner = snapshot.manner.clone();
             let listing = snapshot.listing().again(&manner.options.excludes)?;
             Ok((Files::new(listing, None), manner))
         };

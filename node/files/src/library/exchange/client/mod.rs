@@ -33,6 +33,7 @@ use tokio::{
 
 use self::{reader::Reader, table::Table};
 use super::{Exchange, disk::Received, passing::Passing};
+use crate::library::port::LibraryRequest;
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
@@ -168,26 +169,12 @@ struct PeerClient {
 /// A job's registration with the task of one peer.
 #[derive(Debug, Clone)]
 pub(crate) struct Attachment {
-    manifest: Arc<Manifest>,
-    events: mpsc::Sender<(PeerId, SourceEvent)>,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) events: mpsc::Sender<(PeerId, SourceEvent)>,
     /// Set if the job pushes the package to the peer instead of fetching it.
-    offer: Option<Arc<Offer>>,
-    /// Set if the job may hand pieces on while they arrive.
-    passing: Option<Arc<Passing>>,
-}
-
-impl Attachment {
-    pub(crate) const fn new(manifest: Arc<Manifest>, events: mpsc::Sender<(PeerId, SourceEvent)>) -> Self {
-        Self { manifest, events, offer: None, passing: None }
-    }
-
-    pub(super) fn passing_on(self, passing: Arc<Passing>) -> Self {
-        Self { passing: Some(passing), ..self }
-    }
-
-    pub(crate) fn pushing(self, offer: Arc<Offer>) -> Self {
-        Self { offer: Some(offer), ..self }
-    }
+    pub(crate) offer: Option<Arc<Offer>>,
+    /// Set if the job may forward pieces while they arrive.
+    pub(crate) passing: Option<Arc<Passing>>,
 }
 
 impl PeerClient {
@@ -214,7 +201,7 @@ impl PeerClient {
                     asked
                 }
             };
-            self.exchange.cx.port.release_link(self.peer).await;
+            self.exchange.cx.port.send(LibraryRequest::LetGo(self.peer)).await;
             logging::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
             self.queries.clear();

@@ -258,7 +258,8 @@ mod tests {
         passing.on_requested(ONE, 0..1);
         let (_, follower) = passing.subscribe(0..1).pop().expect("it passes");
         let ((events, mut inbox), mut table) = (mpsc::channel(16), Table::default());
-        table.pieces(7, &Attachment::new(manifest, events).passing_on(passing), RequestId(0), 0..1, &mut Vec::new());
+        let attachment = Attachment { manifest, events, offer: None, passing: Some(passing) };
+        table.pieces(7, &attachment, RequestId(0), 0..1, &mut Vec::new());
         let (wire, stream) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
         let (table, activity) = (Mutex::new(table), Activity::default());
         let mut reading =

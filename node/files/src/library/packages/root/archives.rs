@@ -3,7 +3,7 @@
 //!
 //! A test reads the whole package, so its result is cached on disk until the archives or the version file change.
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 use banyan_library::{
     manifest::Manifest,
@@ -14,11 +14,11 @@ use banyan_library::{
 use banyan_system::{lock, logging};
 use serde::{Deserialize, Serialize};
 
-use super::{DiskLibrary, Root, local::Content};
+use super::{Root, local::Content};
 use crate::library::packages::record::Record;
 
-/// The file with the results.
-const CHECKS: Record = Record { path: ".banyan/archives", bytes_max: 16 * 1024 * 1024 };
+/// The file with the results. If it is lost, the tests run again.
+pub(super) const CHECKS: Record = Record { path: ".banyan/archives", bytes_max: 16 * 1024 * 1024 };
 
 /// The unpacker and the limits with which packages are installed.
 pub(crate) fn unpacker() -> (&'static dyn Unpacker, Limits) {
@@ -26,21 +26,13 @@ pub(crate) fn unpacker() -> (&'static dyn Unpacker, Limits) {
 }
 
 /// The results, by folder.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Checks(BTreeMap<String, Check>);
+pub(super) type Checks = BTreeMap<String, Check>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Check {
+pub(super) struct Check {
     /// The [`fingerprint`] of the package that was tried.
     fingerprint: [u8; 32],
     problems: Vec<String>,
-}
-
-impl Checks {
-    /// Loads the saved results. What is lost is tried again. Blocks.
-    pub(super) fn load(library: &DiskLibrary, root: &Path) -> Self {
-        CHECKS.load(library, root).unwrap_or_default()
-    }
 }
 
 /// A hash of the inputs of a test install: all file names, and the content of the archives and the version file. `None` if
@@ -65,7 +57,7 @@ impl Root {
         let of_folder = |(folder, check): (&String, &Check)| -> Vec<String> {
             check.problems.iter().map(|problem| format!("{folder}: {problem}")).collect()
         };
-        checks.0.iter().flat_map(of_folder).collect()
+        checks.iter().flat_map(of_folder).collect()
     }
 
     /// Runs test installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
@@ -77,11 +69,11 @@ impl Root {
                 _ => None,
             };
             let fingerprint = manifest.as_deref().and_then(fingerprint);
-            if lock(&self.checks).0.get(&folder).map(|check| check.fingerprint) == fingerprint {
+            if lock(&self.checks).get(&folder).map(|check| check.fingerprint) == fingerprint {
                 continue;
             }
             has_changed = true;
-            lock(&self.checks).0.remove(&folder);
+            lock(&self.checks).remove(&folder);
             let Some(fingerprint) = fingerprint else { continue };
             let problems = match self.library.try_install(&folder, unpacker(), cancel) {
                 Ok(remarks) => remarks,
@@ -92,12 +84,12 @@ impl Root {
                 Err(_) => continue,
             };
             problems.iter().for_each(|problem| logging::warn!(folder, "{problem}"));
-            lock(&self.checks).0.insert(folder, Check { fingerprint, problems });
+            lock(&self.checks).insert(folder, Check { fingerprint, problems });
         }
         let mut checks = lock(&self.checks);
-        let before = checks.0.len();
-        checks.0.retain(|folder, _| self.is_folder(folder));
-        if (has_changed || checks.0.len() < before) && !self.is_read_only() {
+        let before = checks.len();
+        checks.retain(|folder, _| self.is_folder(folder));
+        if (has_changed || checks.len() < before) && !self.is_read_only() {
             let results = checks.clone();
             drop(checks);
             if let Err(error) = CHECKS.save(&self.library, &results) {

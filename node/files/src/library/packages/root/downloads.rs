@@ -1,6 +1,6 @@
 //! A root's records of its downloads: the folder, the parameters (`Purpose`), and the peers that had the package.
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 use banyan_gossip::PeerId;
 use banyan_library::{
@@ -13,13 +13,13 @@ use banyan_library::{
 use banyan_system::lock;
 use serde::{Deserialize, Serialize};
 
-use super::{DiskLibrary, Root, local::Local};
+use super::{Root, local::Local};
 use crate::library::{error::LibraryError, packages::record::Record};
 
 /// The file that stores the `Purpose` of each download.
 const PURPOSES: Record = Record { path: ".banyan/wanted", bytes_max: 16 * 1024 * 1024 };
 /// The file that records which peers each package came from.
-const SOURCES: Record = Record { path: ".banyan/sources", bytes_max: 16 * 1024 * 1024 };
+pub(super) const SOURCES: Record = Record { path: ".banyan/sources", bytes_max: 16 * 1024 * 1024 };
 /// Maximum number of source peers remembered for a package.
 const SOURCES_MAX: usize = 16;
 
@@ -55,11 +55,6 @@ pub(crate) struct Purpose {
 pub(crate) struct Sources {
     package: PackageId,
     peers: Vec<PeerId>,
-}
-
-/// Reads which peers had the packages of a root, by folder. Blocks.
-pub(super) fn load_sources(library: &DiskLibrary, root: &Path) -> BTreeMap<String, Sources> {
-    SOURCES.load(library, root).unwrap_or_default()
 }
 
 impl Root {

@@ -35,16 +35,16 @@ use banyan_system::{lock, logging, platform::files::canonical};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::{
-    archives::Checks,
-    changes::{Change, Changes, ScanReason},
-    downloads::{Sources, load_sources},
-    scanning::{Hashes, Remarks},
-};
 pub(crate) use self::{
     archives::unpacker,
     downloads::{Purpose, folder_for},
     local::{Content, Local, differences, list_paths},
+};
+use self::{
+    archives::{CHECKS, Checks},
+    changes::{Change, Changes, ScanReason},
+    downloads::{SOURCES, Sources},
+    scanning::{Hashes, Remarks},
 };
 use crate::{
     fs_store::FsStore,
@@ -142,11 +142,11 @@ impl Root {
         let (library, recovered) =
             DiskLibrary::open(store, VERSION_FILE, id).map_err(|error| bad(error.to_string()))?;
         let index = Index::load(library.store(), INDEX_FILE).unwrap_or_default();
-        let sources = load_sources(&library, &path);
+        let sources = SOURCES.load(&library, &path).unwrap_or_default();
         for (folder, error) in &recovered.failed {
             logging::warn!(root = %path.display(), folder, %error, "cannot finish what was interrupted");
         }
-        let checks = Checks::load(&library, &path);
+        let checks = CHECKS.load(&library, &path).unwrap_or_default();
         let root = Self {
             path,
             library,

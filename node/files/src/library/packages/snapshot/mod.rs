@@ -95,7 +95,7 @@ pub(crate) struct Snapshot {
     pub(crate) skipped: Vec<(String, String)>,
     /// Whether it is only a [placeholder](Self::stand_in) for a source that is missing.
     pub(crate) is_stand_in: bool,
-    manner: Manner,
+    pub(crate) manner: Manner,
     /// The paths and contents of the generated files, which are on no disk: the version file and the link list.
     made: Vec<(&'static str, Bytes)>,
     files: Files,
@@ -267,10 +267,6 @@ impl Snapshot {
         )
     }
 
-    pub(crate) const fn manner(&self) -> &Manner {
-        &self.manner
-    }
-
     /// What to pack in place of this snapshot: its files without the one that has failed, and without all others that have
     /// changed by now. Blocks.
     pub(crate) fn remainder(&self) -> (Files, Manner) {
@@ -290,11 +286,6 @@ impl Snapshot {
 
     pub(crate) const fn listing(&self) -> &Listing {
         &self.files.listing
-    }
-
-    /// Whether the snapshot needs receivers that support link lists.
-    pub(crate) const fn has_links(&self) -> bool {
-        self.files.listing.has_links()
     }
 
     /// Opens the manifest's file with the index `file`. Blocks.

@@ -54,8 +54,7 @@ impl Sender {
         to: &Targets,
         activate_when: Option<u8>,
     ) -> Result<JobView, LibraryError> {
-        let Rows { rows: live, without_library, .. } =
-            self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
+        let Rows { rows: live, without_library, .. } = self.cx.port.current_rows().await?;
         let (peers, mut absent) = targets::select(to, &live, &self.cx.port.peers().await.unwrap_or_default());
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
         let found = self.packages.find(selector, |version| complete.contains(&version.here))?;
@@ -210,7 +209,8 @@ impl Push {
         let others = self.targets.range(peer..).skip(1).chain(self.targets.range(..peer));
         let ring = others.filter(|(other, target)| target.is_in_wave() && **other != self.sender.cx.me);
         let offer = self.offer(ring.map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect());
-        let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
+        let (manifest, events) = (Arc::clone(&self.manifest), events.clone());
+        let attached = Attachment { manifest, events, offer: Some(Arc::new(offer)), passing: None };
         let commands = self.sender.exchange.source(peer);
         if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
             self.targets.handle_attached(peer);

@@ -129,7 +129,7 @@ impl Push {
                     rounds.handle_packed(&mut self.targets)
                 }
                 Step::Check => {
-                    if transfer.snapshot.has_links() {
+                    if transfer.snapshot.listing().has_links() {
                         let others = self.targets.pending().filter(|peer| *peer != self.sender.cx.me).collect();
                         let unable = self.sender.without_links(others).await;
                         self.targets.fail(&unable, "it cannot hold links or such names: use --copy-links");
@@ -202,7 +202,8 @@ impl Push {
         let twins = self.sender.cx.port.twins().await;
         self.targets.fail(&twins, TWINS);
         if self.targets.values().filter_map(Recipient::reason).any(|it| it.ends_with("while it was being sent")) {
-            self.sender.distrust_hashes(transfer);
+            // A cached hash was wrong, so the next transfer has to read all files.
+            self.sender.sent_hashes.forget(transfer.snapshot.listing());
         }
         if !self.targets.those_of(asked, Recipient::has_files).is_empty() {
             self.left_out.extend(transfer.snapshot.skipped.iter().cloned());
