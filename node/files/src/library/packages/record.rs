@@ -3,7 +3,10 @@
 
 use std::{path::Path, sync::Mutex};
 
-use banyan_library::store::{Store, StoreError, read_all, replace_file};
+use banyan_library::{
+    cbor,
+    store::{Store, StoreError, read_all, replace_file},
+};
 use banyan_system::{lock, state_file};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -62,9 +65,7 @@ impl Record {
 
     /// Replaces the list. Blocks.
     pub(crate) fn save(&self, library: &DiskLibrary, list: &impl Serialize) -> Result<(), LibraryError> {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(list, &mut bytes).expect("writing to memory does not fail");
-        self.replace(library, &bytes)
+        self.replace(library, &cbor::encode(list))
     }
 
     /// Replaces the list with one that is encoded already. Blocks.

@@ -374,9 +374,8 @@ fn numbered(name: &str, number: u64) -> String {
 
 /// `ending` after as much of `stem` as a name has room for.
 fn fitted(stem: &str, ending: &str) -> String {
-    let mut stem = stem.to_owned();
-    while stem.len() + ending.len() > PART_BYTES_MAX && stem.pop().is_some() {}
-    stem + ending
+    let end = stem.floor_char_boundary(PART_BYTES_MAX.saturating_sub(ending.len()));
+    format!("{}{ending}", &stem[..end])
 }
 
 #[cfg(test)]

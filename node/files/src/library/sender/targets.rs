@@ -1,37 +1,26 @@
 //! Selects the targets of a push, and separates those that can receive it from those that cannot.
 
 use banyan_gossip::PeerId;
-use banyan_library::push::Targets;
+use banyan_library::{Availability, push::Targets};
 use banyan_proto::views::Peer;
 
 use crate::library::port::PeerRow;
 
-/// The reason why a selected node cannot receive a push.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Absence {
-    NoLibrary,
-    Dead,
-    /// The node has left the mesh gracefully.
-    Left,
-}
-
 /// A selected node that cannot receive the push.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Absent {
     pub(crate) peer: PeerId,
     pub(crate) label: Option<String>,
-    pub(crate) why: Absence,
+    pub(crate) availability: Availability,
+    /// The end of a sentence that begins with the node's name.
+    why: &'static str,
 }
 
 impl Absent {
     /// The node's name and the reason for its absence, for a message.
     pub(super) fn describe(&self) -> String {
         let who = self.label.clone().unwrap_or_else(|| self.peer.to_string());
-        match self.why {
-            Absence::NoLibrary => format!("{who} has no library"),
-            Absence::Dead => format!("{who} is dead"),
-            Absence::Left => format!("{who} has left"),
-        }
+        format!("{who} {}", self.why)
     }
 }
 
@@ -40,18 +29,24 @@ impl Absent {
 pub(crate) fn select(to: &Targets, live: &[PeerRow], known: &[Peer]) -> (Vec<PeerId>, Vec<Absent>) {
     let meant = live.iter().filter(|row| to.matches(&row.peer, row.label.as_deref()));
     let (able, unable): (Vec<&PeerRow>, Vec<&PeerRow>) = meant.partition(|row| row.library.is_some());
-    let unable = unable.iter().map(|row| Absent { peer: row.peer, label: row.label.clone(), why: Absence::NoLibrary });
+    let unable = unable.iter().map(|row| Absent {
+        peer: row.peer,
+        label: row.label.clone(),
+        availability: Availability::NoLibrary,
+        why: "has no library",
+    });
     let gone = known.iter().filter_map(|known| {
         let why = match &*known.state {
-            "dead" => Absence::Dead,
-            "left" => Absence::Left,
+            "dead" => "is dead",
+            "left" => "has left",
             _ => return None,
         };
         let (peer, label): (PeerId, _) = (known.peer_id.parse().ok()?, known.label.clone());
         let has_successor =
             !matches!(to, Targets::Peer(_)) && label.is_some() && live.iter().any(|row| row.label == label);
         let is_back = live.iter().any(|row| row.peer == peer);
-        (to.matches(&peer, label.as_deref()) && !has_successor && !is_back).then_some(Absent { peer, label, why })
+        let is_selected = to.matches(&peer, label.as_deref()) && !has_successor && !is_back;
+        is_selected.then_some(Absent { peer, label, availability: Availability::Gone, why })
     });
     (able.iter().map(|row| row.peer).collect(), unable.chain(gone).collect())
 }

@@ -209,9 +209,7 @@ pub(super) fn is_named_after(folder: &str, plain: &str) -> bool {
 pub(crate) fn folder_for(name: &str) -> String {
     let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
     let mut folder: String = name.chars().map(plain).collect();
-    while folder.len() > 200 {
-        folder.pop();
-    }
+    folder.truncate(folder.floor_char_boundary(200));
     let folder = folder.trim().trim_matches('.').trim();
     let usable = banyan_library::path::PackagePath::new(folder).is_ok() && !folder.is_empty();
     if usable { folder.to_owned() } else { format!("_{folder}") }

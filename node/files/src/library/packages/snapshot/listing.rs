@@ -21,7 +21,7 @@ use super::{outward::Outward, walk::Links};
 use crate::fs_store::name_of;
 
 /// A file or folder, with all that it holds.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Listing {
     /// The absolute path of the file or folder.
     pub source: PathBuf,
@@ -103,12 +103,14 @@ impl From<Stamp> for StampFields {
     }
 }
 
-/// Why a listed file could not be read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Why a listed file could not be read. The text follows the name of the file in a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Unread {
     /// The file is not as it was listed.
+    #[error("it has changed or vanished while it was being sent")]
     Changed,
     /// The system's error.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -140,16 +142,6 @@ impl Stamp {
         let is_same =
             (now.size, now.modified_ns) == (self.size, self.modified_ns) && [0, now.inode].contains(&self.inode);
         if is_same && metadata.is_file() { Ok(()) } else { Err(Unread::Changed) }
-    }
-}
-
-impl Unread {
-    /// The reason for a message that names the file before it.
-    pub(crate) fn reason(&self) -> String {
-        match self {
-            Self::Changed => "it has changed or vanished while it was being sent".to_owned(),
-            Self::Failed(reason) => reason.clone(),
-        }
     }
 }
 

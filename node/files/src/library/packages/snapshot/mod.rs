@@ -337,14 +337,14 @@ fn without_unread(
     unread: &BTreeMap<PackagePath, (&String, Unread)>,
 ) -> (LinkList, Vec<(String, String)>) {
     let mut skipped: BTreeMap<String, String> = listing.skipped.iter().cloned().collect();
-    skipped.extend(unread.values().map(|(path, why)| ((*path).clone(), why.reason())));
+    skipped.extend(unread.values().map(|(path, why)| ((*path).clone(), why.to_string())));
     let mut links = LinkList::default();
     for (path, link) in &listing.links.0 {
         if let Link::Hard(file) = link
             && let Some((_, why)) = unread.get(file)
         {
             let from_source = path.strip_prefix(&listing.place).unwrap_or(path).trim_start_matches('/');
-            skipped.insert(from_source.to_owned(), why.reason());
+            skipped.insert(from_source.to_owned(), why.to_string());
         } else {
             links.0.push((path.clone(), link.clone()));
         }

@@ -1,6 +1,6 @@
 //! Lists a source again, for a transfer that is kept on offer.
 
-use banyan_library::{Excludes, LinkList};
+use banyan_library::Excludes;
 
 use super::listing::{Listing, Unread};
 use crate::library::error::LibraryError;
@@ -20,22 +20,7 @@ impl Listing {
 
     /// A listing of this name without any content.
     pub(super) fn emptied(&self) -> Self {
-        Self {
-            source: self.source.clone(),
-            name: self.name.clone(),
-            place: String::new(),
-            treatment: self.treatment,
-            files: Vec::new(),
-            folders: Vec::new(),
-            links: LinkList::default(),
-            link_times: Vec::new(),
-            hole_bytes: 0,
-            copied_links: Vec::new(),
-            stray_links: Vec::new(),
-            outward_links: Vec::new(),
-            companions: Vec::new(),
-            skipped: Vec::new(),
-        }
+        Self { source: self.source.clone(), name: self.name.clone(), treatment: self.treatment, ..Self::default() }
     }
 
     /// Whether the node sees the files that the command has just listed. As a service it may see none, or others. Blocks.

@@ -7,7 +7,10 @@ use std::{
 };
 
 use banyan_gossip::sort;
-use banyan_library::piece::{FileHashes, Hash};
+use banyan_library::{
+    cbor,
+    piece::{FileHashes, Hash},
+};
 use banyan_system::{platform::files::make_private_dir, state_file::StateFile};
 
 use super::listing::Stamp;
@@ -51,9 +54,7 @@ pub(crate) fn save(file: &Path, hashes: &SourceHashes) -> io::Result<()> {
     }
     let Some(folder) = file.parent().filter(|_| !saved.is_empty()) else { return Ok(()) };
     make_private_dir(folder)?;
-    let mut bytes = Vec::new();
-    ciborium::into_writer(&saved, &mut bytes).map_err(io::Error::other)?;
-    StateFile::new(file.to_owned(), FILE_BYTES_MAX).write(&bytes)?;
+    StateFile::new(file.to_owned(), FILE_BYTES_MAX).write(&cbor::encode(&saved))?;
     let mut files: Vec<fs::DirEntry> = fs::read_dir(folder)?.collect::<io::Result<_>>()?;
     sort::by_cached_key(&mut files, |file| file.metadata().and_then(|found| found.modified()).ok());
     files.iter().rev().skip(SOURCES_MAX).try_for_each(|file| fs::remove_file(file.path()))

@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_library::{
-    Excludes, Link, LinkList,
+    Excludes, Link,
     attributes::NO_RIGHTS,
     fold, is_taken,
     manifest::FILES_MAX,
@@ -103,22 +103,7 @@ impl Listing {
             true => nested_path(&name),
             false => String::new(),
         };
-        let listing = Self {
-            source: source.clone(),
-            name,
-            place,
-            treatment: Some(links),
-            files: Vec::new(),
-            folders: Vec::new(),
-            links: LinkList::default(),
-            link_times: Vec::new(),
-            hole_bytes: 0,
-            copied_links: Vec::new(),
-            stray_links: Vec::new(),
-            outward_links: Vec::new(),
-            companions: Vec::new(),
-            skipped: Vec::new(),
-        };
+        let listing = Self { source: source.clone(), name, place, treatment: Some(links), ..Self::default() };
         let (read_ahead, keeps_inodes) = (ReadAhead::of(&source, excludes), keeps_inodes(&source));
         let mut walk = Walk {
             listing,

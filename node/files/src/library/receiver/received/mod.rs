@@ -290,9 +290,9 @@ impl Receiver {
                 let attributes = snapshot.attributes.clone().into_pushed().with_options(snapshot.options.clone());
                 (vec![Author::of_sender(self.cx.me)], Some(attributes))
             }
-            _ if job.recorded.get().is_some() => job.recorded.get().map_or_else(Default::default, |recorded| {
+            _ if let Some(recorded) = job.recorded.get() => {
                 (vec![Author::of_sender(recorded.sender)], recorded.description.attributes(&manifest, recorded.permits))
-            }),
+            }
             // The authors are saved with the download.
             (None, Some(paused), _) => (Vec::new(), self.resumed_attributes(job, paused).await?),
             (None, None, Some(here)) => (here.authors, here.attributes.map(Attributes::into_relayed)),
@@ -311,7 +311,7 @@ impl Receiver {
                     .with_options(TransferOptions { begun_ms: Some(received.begun_ms), ..received.options.clone() });
             }
         }
-        let sender = job.subject.transfer().expect("the job is on a sending").sender.clone();
+        let sender = job.subject.transfer().expect("the job is on a transfer").sender.clone();
         let title = Title::new(&job.name, &sender.version());
         let title = Some(title.map_err(|error| LibraryError::BadPackage(error.to_string()))?);
         let receipt = Receipt { manifest, title, authors, attributes: None };

@@ -29,7 +29,7 @@ use tokio::{
 
 use super::{
     Sender, Transfer,
-    targets::{self, Absence, Absent},
+    targets::{self, Absent},
 };
 use crate::library::{
     error::LibraryError,
@@ -89,28 +89,11 @@ impl Sender {
         for peer in peers {
             targets.add(peer, Availability::Able, None);
         }
-        for Absent { peer, label, why } in absent {
-            targets.add(
-                peer,
-                if why == Absence::NoLibrary { Availability::NoLibrary } else { Availability::Gone },
-                label,
-            );
+        for Absent { peer, label, availability, .. } in absent {
+            targets.add(peer, availability, label);
         }
-        let (sender, job_running) = (Arc::clone(self), Arc::clone(&job));
-        let push = Push {
-            sender,
-            job: job_running,
-            manifest,
-            activate_when,
-            targets,
-            own: None,
-            is_source_in_place: false,
-            commands: BTreeMap::new(),
-            left_out: BTreeMap::new(),
-            transfer: None,
-            offers: None,
-        };
-        self.cx.spawn(push.run());
+        let push = Push::new(Arc::clone(self), Arc::clone(&job), manifest, targets);
+        self.cx.spawn(Push { activate_when, ..push }.run());
         Ok(job.view())
     }
 }
@@ -144,6 +127,23 @@ struct Push {
 }
 
 impl Push {
+    /// A push that installs nothing, and is not that of a transfer.
+    fn new(sender: Arc<Sender>, job: Arc<Job>, manifest: Arc<Manifest>, targets: TargetTable) -> Self {
+        Self {
+            sender,
+            job,
+            manifest,
+            activate_when: None,
+            targets,
+            commands: BTreeMap::new(),
+            own: None,
+            is_source_in_place: false,
+            left_out: BTreeMap::new(),
+            transfer: None,
+            offers: None,
+        }
+    }
+
     async fn run(mut self) {
         let result = self.round().await;
         self.end(result);

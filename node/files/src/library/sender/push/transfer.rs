@@ -1,7 +1,7 @@
 //! The push of a transfer: carries out the steps of its [`Rounds`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -40,19 +40,8 @@ impl Sender {
         for peer in transfer.done() {
             targets.add_done(peer);
         }
-        let mut push = Push {
-            sender: Arc::clone(&self),
-            job,
-            manifest: Arc::clone(&transfer.snapshot.manifest),
-            activate_when: None,
-            targets,
-            own: None,
-            is_source_in_place: false,
-            commands: BTreeMap::new(),
-            left_out: BTreeMap::new(),
-            offers: None,
-            transfer: Some(Arc::clone(&transfer)),
-        };
+        let mut push = Push::new(Arc::clone(&self), job, Arc::clone(&transfer.snapshot.manifest), targets);
+        push.transfer = Some(Arc::clone(&transfer));
         let result = push.serve_all().await;
         let mut result = push.provide_for_latecomers(&push.current(), result).await;
         if result.is_ok() && !push.left_out.is_empty() {
@@ -76,7 +65,7 @@ impl Sender {
 
 impl Push {
     pub(super) fn current(&self) -> Arc<Transfer> {
-        Arc::clone(self.transfer.as_ref().expect("this is the push of a sending"))
+        Arc::clone(self.transfer.as_ref().expect("this is the push of a transfer"))
     }
 
     /// Continues with `transfer`, which has other files than the previous one, for the targets that lack that one.
