@@ -39,7 +39,10 @@ pub(crate) use self::{
     peers::PeerCatalogs,
     placing::Paused,
     record::Record,
-    root::{Content, Local, Purpose, Root, differences, folder_for, list_paths, now_ms, now_ns, now_s, unpacker},
+    root::{
+        Content, Local, Purpose, Root, differences, folder_for, is_named_after, list_paths, now_ms, now_ns, now_s,
+        unpacker,
+    },
     selector::compare_versions,
     snapshot::{Files, Manner, SentHashes, Snapshot, hop_on_disk},
 };

@@ -10,7 +10,6 @@ use banyan_library::{
     Subject,
     catalog::{Holding, merged::ListedVersion},
     manifest::PackageId,
-    unpack::{Archives, Limits},
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
@@ -132,8 +131,7 @@ impl Receiver {
             return Ok(());
         }
         let library = &root.library;
-        // Some stored installations have no inventory: see `legacy`. Without one, all installed files would count as the user's.
-        library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
+        root.add_missing_inventory(folder, &job.cancel)?;
         let users = library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
         // A failure must not stop the removal, which may be meant to make room on a full disk.
         if job.kind == Kind::Remove

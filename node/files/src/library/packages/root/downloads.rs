@@ -175,7 +175,7 @@ impl Root {
     }
 
     /// The folders into which `package` was fetched, according to the record of its sources.
-    pub(super) fn folders_with_sources(&self, package: PackageId) -> Vec<String> {
+    pub(crate) fn folders_with_sources(&self, package: PackageId) -> Vec<String> {
         lock(&self.sources).iter().filter(|(_, it)| it.package == package).map(|(folder, _)| folder.clone()).collect()
     }
 
@@ -200,7 +200,7 @@ impl Root {
 }
 
 /// Whether `folder` is called `plain`, with or without a number in brackets after it.
-pub(super) fn is_named_after(folder: &str, plain: &str) -> bool {
+pub(crate) fn is_named_after(folder: &str, plain: &str) -> bool {
     let number = |rest: &str| rest.strip_prefix(" (")?.strip_suffix(')')?.parse::<u32>().ok();
     folder.strip_prefix(plain).is_some_and(|rest| rest.is_empty() || number(rest).is_some())
 }

@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::{
     archives::unpacker,
-    downloads::{Purpose, folder_for},
+    downloads::{Purpose, folder_for, is_named_after},
     local::{Content, Local, differences, list_paths},
 };
 use self::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use banyan_library::{
-    Inner, ReceivedFolder, Sender,
+    Inner, ReceivedFolder,
     manifest::PackageId,
     scan::find_version_file,
     store::{Store, StoreError},
@@ -93,17 +93,6 @@ impl Root {
         }
         let outer = place.rmatch_indices('/').find_map(|(at, _)| self.received(&place[..at]))?;
         outer.part(place).map(Arc::new)
-    }
-
-    /// The record for `folder`, if it is a transfer that is stored as a package: see `legacy`. Blocks.
-    fn former_received(&self, folder: &str) -> Option<Arc<ReceivedFolder>> {
-        let package = self.library.owned(folder).ok()??;
-        let receipt = self.known_receipt(folder, package).ok()??;
-        let sender = Sender::of_package(receipt.title.as_ref()?, &receipt.manifest, &receipt.authors);
-        if sender.is_none() || self.is_users_copy(folder).unwrap_or(true) {
-            return None;
-        }
-        self.library.former_received(folder).ok()?.map(Arc::new)
     }
 
     /// Whether `folder` is a package, or a user's copy of one. Blocks.

@@ -324,7 +324,7 @@ impl Root {
     }
 
     /// The receipt of a fetched folder, from memory if it was read before.
-    pub(super) fn known_receipt(
+    pub(crate) fn known_receipt(
         &self,
         folder: &str,
         package: PackageId,
@@ -369,7 +369,7 @@ impl Root {
         Arc::new(receipt)
     }
 
-    pub(super) fn title(&self, dir: &str, folder: &str) -> Result<Option<Title>, ReadError> {
+    pub(crate) fn title(&self, dir: &str, folder: &str) -> Result<Option<Title>, ReadError> {
         let store = self.library.store();
         let Some(version_file) = scan::find_version_file(store, dir, VERSION_FILE)? else { return Ok(None) };
         let text = read_all(store, &path_of(dir, &version_file), VERSION_FILE_BYTES_MAX as u64)?;

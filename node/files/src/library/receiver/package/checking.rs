@@ -6,7 +6,6 @@ use banyan_library::{
     ReceivedFolder,
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
-    unpack::{Archives, Limits},
 };
 
 use crate::library::{
@@ -135,8 +134,7 @@ fn audit_installed(
 ) -> Result<Option<Audit>, LibraryError> {
     let is_whole = root.packages().get(folder).is_some_and(|local| local.intact_manifest().is_some());
     if is_whole && root.library.installed(folder)? == Some(job.package) {
-        // Rebuild a missing inventory with the unpacker that made such installations: see `legacy`.
-        root.library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
+        root.add_missing_inventory(folder, &job.cancel)?;
     }
     Ok(root.library.audit_installed(folder, depth, now_ns(), progress)?)
 }
