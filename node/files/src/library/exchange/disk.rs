@@ -2,7 +2,7 @@
 //!
 //! The download's task owns the state, and only hands out work. Pieces are hashed in tasks of their own and written on
 //! blocking threads, while another thread syncs. Hashing has a stage of its own so that a stalled disk does not hold up
-//! the pieces that are [passing](super::passing).
+//! the pieces that are [in transit](super::cut_through).
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-use super::passing::Attempt;
+use super::cut_through::Attempt;
 use crate::{
     fs_store::FsStore,
     library::{error::LibraryError, packages::Partial},
@@ -40,7 +40,7 @@ pub(crate) type DiskDownload = transaction::Download<FsStore>;
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(super) segments: Vec<Bytes>,
-    /// Set if the piece is passing.
+    /// Set if the piece is in transit.
     pub(crate) attempt: Option<Attempt>,
 }
 

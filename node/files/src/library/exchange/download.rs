@@ -22,8 +22,8 @@ use tokio::{
 use super::{
     Exchange,
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
+    cut_through::CutThrough,
     disk::{Disk, DiskDownload, Received},
-    passing::Passing,
 };
 use crate::library::{
     error::LibraryError,
@@ -56,8 +56,8 @@ impl Exchange {
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
         let disk = Disk::new(download, Arc::clone(partial), !is_alone);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
-        let passing = Arc::new(Passing::new(Arc::clone(&manifest), self.news.clone()));
-        self.set_passing(job.package, Some(Arc::clone(&passing)));
+        let cut_through = Arc::new(CutThrough::new(Arc::clone(&manifest), self.news.clone()));
+        self.set_cut_through(job.package, Some(Arc::clone(&cut_through)));
         let mut fetch = Fetch {
             exchange: Arc::clone(self),
             job: Arc::clone(job),
@@ -69,7 +69,7 @@ impl Exchange {
             left_out: BTreeSet::new(),
             congested: CongestedSeeders::default(),
             pieces: BTreeMap::new(),
-            passing,
+            cut_through,
         };
         let gone =
             || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
@@ -77,8 +77,8 @@ impl Exchange {
         let outcome = outcome.unwrap_or_else(|| Err(gone()));
         // Drop the receiver, so that no sender blocks on a full queue.
         drop(inbox);
-        fetch.passing.set_in_ring(false);
-        self.set_passing(job.package, None);
+        fetch.cut_through.set_in_ring(false);
+        self.set_cut_through(job.package, None);
         let peers: Vec<PeerId> = fetch.sources.keys().copied().collect();
         for peer in peers {
             fetch.detach(&peer, Command::Detach(job.id));
@@ -103,7 +103,7 @@ struct Fetch {
     congested: CongestedSeeders,
     /// Received pieces that wait for the planner to store or discard them.
     pieces: BTreeMap<(PeerId, RequestId, Piece), Received>,
-    passing: Arc<Passing>,
+    cut_through: Arc<CutThrough>,
 }
 
 impl Fetch {
@@ -125,7 +125,7 @@ impl Fetch {
                     now = Instant::now();
                     for input in results? {
                         if let Input::Stored { piece, .. } = input {
-                            self.passing.on_stored(piece);
+                            self.cut_through.on_stored(piece);
                         }
                         self.planner.handle_input(now, input);
                     }
@@ -189,7 +189,7 @@ impl Fetch {
         }
         // A ring saturates every link, so its members would mistake each other's queues for narrow links. Only the source
         // surveys.
-        let positions = port.positions(self.planner.in_flight_bytes() > 0 && !self.passing.is_in_ring()).await;
+        let positions = port.positions(self.planner.in_flight_bytes() > 0 && !self.cut_through.is_in_ring()).await;
         self.congested.put_outside(me, swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
     }
 
@@ -219,14 +219,14 @@ impl Fetch {
         while let Some(output) = self.planner.poll_output(now) {
             match output {
                 Output::Request { source, request, pieces } => {
-                    self.passing.on_requested(source, pieces.clone());
+                    self.cut_through.on_requested(source, pieces.clone());
                     if !self.send_command(source, Command::Pieces(self.job.id, request, pieces)) {
                         let end = End::Busy(Duration::ZERO);
                         self.planner.handle_input(now, Input::Ended { source, request, end });
                     }
                 }
                 Output::Cancel { source, request, piece } => {
-                    self.passing.end(source, |other| other == piece);
+                    self.cut_through.end(source, |other| other == piece);
                     // If the cancellation cannot be queued, the only harm is that an unneeded piece arrives.
                     self.send_command(source, Command::Cancel(self.job.id, request, piece));
                 }
@@ -296,7 +296,7 @@ impl Fetch {
     fn choose_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
         let mut holders: Vec<PeerId> = self.exchange.holders(&self.job).difference(&self.left_out).copied().collect();
         let followed = self.planner.ring_sources(now);
-        self.passing.set_in_ring(followed.is_some());
+        self.cut_through.set_in_ring(followed.is_some());
         if let (Some(followed), Some(pushed)) = (followed, &self.job.pushed) {
             // Whoever has the package without being in the ring helps as in any download.
             let offered_by = self.job.offered_by();
@@ -334,7 +334,7 @@ impl Fetch {
                 manifest: Arc::clone(&self.manifest),
                 events: self.events.clone(),
                 offer: None,
-                passing: Some(Arc::clone(&self.passing)),
+                cut_through: Some(Arc::clone(&self.cut_through)),
             };
             if commands.try_send(Command::Attach(self.job.id, attachment)).is_ok() {
                 self.sources.insert(peer, commands);
@@ -354,7 +354,7 @@ impl Fetch {
 
     fn detach(&mut self, peer: &PeerId, command: Command) {
         self.pieces.retain(|(source, ..), _| source != peer);
-        self.passing.end(*peer, |_| true);
+        self.cut_through.end(*peer, |_| true);
         if let Some(commands) = self.sources.remove(peer) {
             let _ = commands.try_send(command);
         }

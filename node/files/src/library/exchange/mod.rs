@@ -2,15 +2,15 @@
 //!
 //! The `client` has one task for each peer that this node asks, and the `server` one for each peer that asks this node.
 //! A `download` takes pieces from clients, has them verified and written (`disk`), and lets the server forward them
-//! while they arrive (`passing`).
+//! while they arrive (`cut_through`).
 
 mod buffers;
 mod catalogs;
 mod client;
+mod cut_through;
 mod disk;
 mod download;
 mod manifests;
-mod passing;
 #[cfg(test)]
 mod samples;
 mod server;
@@ -26,7 +26,7 @@ use banyan_library::{bitfield::PieceSet, manifest::PackageId, piece::Piece, push
 use banyan_system::lock;
 use tokio::sync::watch;
 
-use self::{buffers::Buffers, client::Clients, passing::Passing, server::Sessions};
+use self::{buffers::Buffers, client::Clients, cut_through::CutThrough, server::Sessions};
 pub(crate) use self::{
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     disk::DiskDownload,
@@ -54,7 +54,7 @@ pub(crate) struct Exchange {
 /// What the running downloads and pushes let the server see, by package.
 #[derive(Debug, Default)]
 struct Running {
-    passing: BTreeMap<PackageId, Arc<Passing>>,
+    cut_through: BTreeMap<PackageId, Arc<CutThrough>>,
     offers: BTreeMap<PackageId, watch::Receiver<Offers>>,
 }
 
@@ -85,16 +85,16 @@ impl Exchange {
         };
     }
 
-    fn set_passing(&self, package: PackageId, passing: Option<Arc<Passing>>) {
-        let all = &mut lock(&self.running).passing;
-        match passing {
-            Some(passing) => all.insert(package, passing),
+    fn set_cut_through(&self, package: PackageId, cut_through: Option<Arc<CutThrough>>) {
+        let all = &mut lock(&self.running).cut_through;
+        match cut_through {
+            Some(cut_through) => all.insert(package, cut_through),
             None => all.remove(&package),
         };
     }
 
-    fn passing(&self, package: PackageId) -> Option<Arc<Passing>> {
-        lock(&self.running).passing.get(&package).cloned()
+    fn cut_through(&self, package: PackageId) -> Option<Arc<CutThrough>> {
+        lock(&self.running).cut_through.get(&package).cloned()
     }
 
     /// The pieces of `held` to advertise to `peer`: normally all. The target of a push sees only the pieces offered to it.
@@ -104,12 +104,12 @@ impl Exchange {
         offered.unwrap_or_else(|| self.promised_pieces(held))
     }
 
-    /// The pieces that peers may ask for: those of `held`, and those that are [passing](Passing).
+    /// The pieces that peers may ask for: those of `held`, and those that are [in transit](CutThrough).
     fn promised_pieces(&self, held: &Held) -> PieceSet {
         // In this order: a piece is on the disk before it is dropped from memory.
-        let passing = self.passing(held.manifest().id()).map(|passing| passing.pieces());
+        let cut_through = self.cut_through(held.manifest().id()).map(|cut_through| cut_through.pieces());
         let mut pieces = held.pieces();
-        for piece in passing.unwrap_or_default() {
+        for piece in cut_through.unwrap_or_default() {
             pieces.insert(piece);
         }
         pieces

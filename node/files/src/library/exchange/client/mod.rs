@@ -32,7 +32,7 @@ use tokio::{
 };
 
 use self::{reader::Reader, table::Table};
-use super::{Exchange, disk::Received, passing::Passing};
+use super::{Exchange, cut_through::CutThrough, disk::Received};
 use crate::library::port::LibraryRequest;
 
 /// Capacity of the command queue for one peer.
@@ -174,7 +174,7 @@ pub(crate) struct Attachment {
     /// Set if the job pushes the package to the peer instead of fetching it.
     pub(crate) offer: Option<Arc<Offer>>,
     /// Set if the job may forward pieces while they arrive.
-    pub(crate) passing: Option<Arc<Passing>>,
+    pub(crate) cut_through: Option<Arc<CutThrough>>,
 }
 
 impl PeerClient {

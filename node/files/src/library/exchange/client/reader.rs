@@ -16,8 +16,8 @@ use tokio::{sync::mpsc, time::Instant};
 use super::{Attachment, SourceEvent, StreamError, table::Table};
 use crate::library::exchange::{
     buffers::{Buffer, Buffers, SEGMENT_BYTES},
+    cut_through::Attempt,
     disk::Received,
-    passing::Attempt,
 };
 
 /// The least time between two reports on an incomplete piece. Each wakes the job's task, which on a fast link would cost more
@@ -133,7 +133,7 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         Ok(Assembly {
             id,
             request,
-            attempt: attached.passing.as_ref().and_then(|passing| passing.begin(self.peer, piece)),
+            attempt: attached.cut_through.as_ref().and_then(|cut_through| cut_through.begin(self.peer, piece)),
             attached,
             piece,
             size: at.bytes as usize,
@@ -245,7 +245,7 @@ mod tests {
 
     use super::*;
     use crate::library::exchange::{
-        passing::{Forward, Passing},
+        cut_through::{CutThrough, Forward},
         samples::{self, ONE},
     };
 
@@ -253,12 +253,12 @@ mod tests {
     async fn bytes_are_forwarded_at_each_pause_and_reported_every_few_milliseconds() {
         let content = samples::content(300_000);
         let manifest = samples::manifest(&content);
-        let passing = Arc::new(Passing::new(Arc::clone(&manifest), watch::Sender::new(())));
-        passing.set_in_ring(true);
-        passing.on_requested(ONE, 0..1);
-        let (_, follower) = passing.subscribe(0..1).pop().expect("it passes");
+        let cut_through = Arc::new(CutThrough::new(Arc::clone(&manifest), watch::Sender::new(())));
+        cut_through.set_in_ring(true);
+        cut_through.on_requested(ONE, 0..1);
+        let (_, follower) = cut_through.subscribe(0..1).pop().expect("it passes");
         let ((events, mut inbox), mut table) = (mpsc::channel(16), Table::default());
-        let attachment = Attachment { manifest, events, offer: None, passing: Some(passing) };
+        let attachment = Attachment { manifest, events, offer: None, cut_through: Some(cut_through) };
         table.pieces(7, &attachment, RequestId(0), 0..1, &mut Vec::new());
         let (wire, stream) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
         let (table, activity) = (Mutex::new(table), Activity::default());

@@ -31,7 +31,7 @@ use super::{
 use crate::library::{
     exchange::{
         Exchange,
-        passing::{Forward, Prefix},
+        cut_through::{Forward, Prefix},
     },
     packages::{Held, Snapshot},
 };
@@ -54,8 +54,8 @@ pub(crate) struct Upload {
     serve: Serve,
     /// What was taken from that queue, and has to wait until its bytes have arrived here.
     waiting: Option<Output>,
-    /// The passing pieces among those that the peer has asked for.
-    passing: BTreeMap<(RequestId, Piece), watch::Receiver<Prefix>>,
+    /// The in-transit pieces among those that the peer has asked for.
+    cut_through: BTreeMap<(RequestId, Piece), watch::Receiver<Prefix>>,
     /// The requests that were answered with `Gone`; their `End` is not sent. A batch that is being read has them.
     gone: BTreeSet<u64>,
     /// The next batch, while it is read from the disk.
@@ -81,7 +81,7 @@ impl Upload {
             session,
             serve: Serve::default(),
             waiting: None,
-            passing: BTreeMap::new(),
+            cut_through: BTreeMap::new(),
             gone: BTreeSet::new(),
             reading: None,
             ready: None,
@@ -131,7 +131,7 @@ impl Upload {
             Ask::Cancel(id, piece) => {
                 let cancelled = (RequestId(id), Piece(piece));
                 self.serve.handle_cancel(cancelled.0, cancelled.1);
-                self.passing.remove(&cancelled);
+                self.cut_through.remove(&cancelled);
                 self.waiting.take_if(
                     |it| matches!(it, Output::Block { request, piece, .. } if (*request, *piece) == cancelled),
                 );
@@ -156,8 +156,9 @@ impl Upload {
     }
 
     fn subscribe(&mut self, id: RequestId, package: PackageId, pieces: Range<u32>) {
-        let passing = self.exchange.passing(package).map(|passing| passing.subscribe(pieces)).unwrap_or_default();
-        self.passing.extend(passing.into_iter().map(|(piece, prefix)| ((id, piece), prefix)));
+        let cut_through =
+            self.exchange.cut_through(package).map(|cut_through| cut_through.subscribe(pieces)).unwrap_or_default();
+        self.cut_through.extend(cut_through.into_iter().map(|(piece, prefix)| ((id, piece), prefix)));
     }
 
     fn note_progress(&self, served_bytes: u64) {
@@ -178,7 +179,7 @@ impl Upload {
         }
         let Some(Output::Block { request, piece, .. }) = &self.waiting else { return std::future::pending().await };
         // A piece is abandoned or complete before its channel is dropped, so an error ends the wait too.
-        let _ = self.passing.get_mut(&(*request, *piece))?.changed().await;
+        let _ = self.cut_through.get_mut(&(*request, *piece))?.changed().await;
         None
     }
 
@@ -243,7 +244,7 @@ impl Upload {
                 self.waiting =
                     Some(Output::Block { request, manifest, piece, offset: offset + taken, bytes: bytes - taken });
             } else if manifest.locate(piece).is_none_or(|at| offset + bytes == at.bytes) {
-                self.passing.remove(&(request, piece));
+                self.cut_through.remove(&(request, piece));
             }
             let Some(part) = part else { break };
             total += u64::from(taken);
@@ -257,14 +258,14 @@ impl Upload {
         let (key, pieces) = ((RequestId(block.id), Piece(block.piece)), block.piece..block.piece + 1);
         // The peer does not cancel a request that it was told is gone, so nothing may wait for the rest of it.
         let Some(held) = held.filter(|_| !self.gone.contains(&block.id)) else { return Some(Part::Gone(block.id)) };
-        let mut found = self.read_passing(block, bytes);
+        let mut found = self.read_cut_through(block, bytes);
         // Until its first byte is sent, a piece may come from a later attempt, or from the disk.
         if block.offset == 0 && matches!(found, Forward::Abandoned | Forward::FromDisk) {
-            self.passing.remove(&key);
+            self.cut_through.remove(&key);
             if !held.has(pieces.clone()) {
                 self.subscribe(key.0, held.manifest().id(), pieces.clone());
             }
-            found = self.read_passing(block, bytes);
+            found = self.read_cut_through(block, bytes);
         }
         match found {
             Forward::Chunk(chunk) => Some(Part::InMemory(block, chunk)),
@@ -274,8 +275,8 @@ impl Upload {
         }
     }
 
-    fn read_passing(&mut self, Block { id, piece, offset }: Block, bytes: u32) -> Forward {
-        match self.passing.get_mut(&(RequestId(id), Piece(piece))) {
+    fn read_cut_through(&mut self, Block { id, piece, offset }: Block, bytes: u32) -> Forward {
+        match self.cut_through.get_mut(&(RequestId(id), Piece(piece))) {
             Some(prefix) => prefix.borrow_and_update().read(offset as usize, bytes as usize),
             None => Forward::FromDisk,
         }

@@ -1,4 +1,4 @@
-//! Cut-through forwarding: a target of a push forwards pieces from memory while they arrive. Such pieces are *passing*.
+//! Cut-through forwarding: a target of a push forwards pieces from memory while they arrive. Such pieces are *in transit*.
 //!
 //! Store-and-forward would cost a ring of 48 nodes the time of 48 pieces. The last bytes of a piece are forwarded only
 //! once it has matched its hash, so an honest node never completes a wrong piece, and is not blamed for one.
@@ -18,9 +18,9 @@ use tokio::sync::watch;
 /// Maximum number of stored pieces that stay in memory for a peer that has asked for them. It gets the others from the disk.
 const RETAINED_MAX: usize = 16;
 
-/// The passing pieces of one download. They share their memory with the pieces that wait for the disk.
+/// The in-transit pieces of one download. They share their memory with the pieces that wait for the disk.
 #[derive(Debug)]
-pub(crate) struct Passing {
+pub(crate) struct CutThrough {
     manifest: Arc<Manifest>,
     state: Mutex<State>,
     /// Wakes the sessions that announce new pieces to subscribed peers.
@@ -68,7 +68,7 @@ pub(crate) struct Prefix {
     end: Option<Forward>,
 }
 
-/// What a session finds at an offset of a passing piece.
+/// What a session finds at an offset of a in-transit piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Forward {
     Chunk(Bytes),
@@ -79,11 +79,11 @@ pub(crate) enum Forward {
     Abandoned,
 }
 
-/// One attempt to receive a passing piece. It travels with the piece's bytes, and abandons the piece if it is dropped
+/// One attempt to receive a in-transit piece. It travels with the piece's bytes, and abandons the piece if it is dropped
 /// before they were verified.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    passing: Arc<Passing>,
+    cut_through: Arc<CutThrough>,
     piece: Piece,
     number: u64,
     prefix: watch::Sender<Prefix>,
@@ -118,7 +118,7 @@ impl Drop for Arriving {
     }
 }
 
-impl Passing {
+impl CutThrough {
     pub(crate) fn new(manifest: Arc<Manifest>, news: watch::Sender<()>) -> Self {
         let state = State {
             is_in_ring: false,
@@ -166,7 +166,7 @@ impl Passing {
         let arriving = state.pieces.get_mut(&piece)?;
         arriving.stage = Stage::Begun;
         let (number, prefix) = (arriving.number, arriving.prefix.clone());
-        Some(Attempt { passing: Arc::clone(self), piece, number, prefix, bytes: 0, is_verified: false })
+        Some(Attempt { cut_through: Arc::clone(self), piece, number, prefix, bytes: 0, is_verified: false })
     }
 
     fn add(&self, state: &mut State, source: PeerId, piece: Piece) {
@@ -201,7 +201,7 @@ impl Passing {
         lock(&self.state).pieces.keys().copied().collect()
     }
 
-    /// Those of `pieces` that are passing. Their bytes stay in memory for the caller, within [`RETAINED_MAX`].
+    /// Those of `pieces` that are in transit. Their bytes stay in memory for the caller, within [`RETAINED_MAX`].
     pub(crate) fn subscribe(&self, pieces: Range<u32>) -> Vec<(Piece, watch::Receiver<Prefix>)> {
         let state = lock(&self.state);
         state
@@ -237,7 +237,7 @@ impl Attempt {
 
     /// Notes that the piece's last byte has arrived.
     pub(super) fn on_received(&self) {
-        let state = &mut *lock(&self.passing.state);
+        let state = &mut *lock(&self.cut_through.state);
         let Some(arriving) = state.pieces.get_mut(&self.piece).filter(|it| it.number == self.number) else { return };
         arriving.stage = Stage::Received;
         let source = arriving.source;
@@ -262,7 +262,7 @@ impl Attempt {
 
     /// Notes that the piece is on the disk. It stays in memory only for a peer that is close behind.
     pub(super) fn on_stored(self) {
-        let retained = &mut lock(&self.passing.state).retained;
+        let retained = &mut lock(&self.cut_through.state).retained;
         retained.retain(|prefix| prefix.receiver_count() > 0);
         if self.is_awaited() && retained.len() < RETAINED_MAX {
             retained.push(self.prefix.clone());
@@ -274,7 +274,7 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        let mut state = lock(&self.passing.state);
+        let mut state = lock(&self.cut_through.state);
         if state.pieces.get(&self.piece).is_some_and(|it| it.number == self.number) {
             state.pieces.remove(&self.piece);
         }
@@ -292,72 +292,72 @@ mod tests {
     const SIZE: usize = 1 << 20;
 
     /// A download in a ring, and the content of each of its `count` pieces.
-    fn passing(count: usize) -> (Arc<Passing>, Bytes) {
+    fn cut_through(count: usize) -> (Arc<CutThrough>, Bytes) {
         let content = Bytes::from(vec![7; SIZE]);
-        let passing = Passing::new(samples::manifest(&content.repeat(count)), watch::Sender::new(()));
-        passing.set_in_ring(true);
-        (Arc::new(passing), content)
+        let cut_through = CutThrough::new(samples::manifest(&content.repeat(count)), watch::Sender::new(()));
+        cut_through.set_in_ring(true);
+        (Arc::new(cut_through), content)
     }
 
-    fn follow(passing: &Passing, piece: u32) -> watch::Receiver<Prefix> {
-        passing.subscribe(piece..piece + 1).pop().expect("it passes").1
+    fn follow(cut_through: &CutThrough, piece: u32) -> watch::Receiver<Prefix> {
+        cut_through.subscribe(piece..piece + 1).pop().expect("it passes").1
     }
 
     fn receive(
-        passing: &Arc<Passing>,
+        cut_through: &Arc<CutThrough>,
         source: PeerId,
         piece: u32,
         content: &Bytes,
     ) -> (Attempt, watch::Receiver<Prefix>) {
-        let mut attempt = passing.begin(source, Piece(piece)).expect("it passes");
+        let mut attempt = cut_through.begin(source, Piece(piece)).expect("it passes");
         attempt.on_received();
-        attempt.complete(&Verified::new(&passing.manifest, Piece(piece), vec![content.clone()]).expect("right"));
-        (attempt, follow(passing, piece))
+        attempt.complete(&Verified::new(&cut_through.manifest, Piece(piece), vec![content.clone()]).expect("right"));
+        (attempt, follow(cut_through, piece))
     }
 
     #[test]
     fn only_a_verified_piece_is_ever_whole() {
-        let ((passing, right), wrong) = (passing(2), Bytes::from_static(b"wrong"));
-        passing.on_requested(ONE, 0..1);
-        let first = follow(&passing, 0);
-        let mut attempt = passing.begin(ONE, Piece(0)).expect("it passes");
+        let ((cut_through, right), wrong) = (cut_through(2), Bytes::from_static(b"wrong"));
+        cut_through.on_requested(ONE, 0..1);
+        let first = follow(&cut_through, 0);
+        let mut attempt = cut_through.begin(ONE, Piece(0)).expect("it passes");
         attempt.forward(wrong.clone());
         attempt.on_received();
         assert_eq!([2, 5].map(|at| first.borrow().read(at, 2)), [Forward::Chunk(wrong.slice(2..4)), Forward::NotYet]);
         drop(attempt);
         assert_eq!(first.borrow().read(5, SIZE), Forward::Abandoned);
-        passing.on_requested(ONE, 0..1);
-        assert_eq!(passing.pieces(), [], "a second request promises nothing");
+        cut_through.on_requested(ONE, 0..1);
+        assert_eq!(cut_through.pieces(), [], "a second request promises nothing");
 
         // A right end from another source does not complete a wrong beginning.
-        let mut slow = passing.begin(ONE, Piece(0)).expect("it passes");
-        let second = follow(&passing, 0);
+        let mut slow = cut_through.begin(ONE, Piece(0)).expect("it passes");
+        let second = follow(&cut_through, 0);
         slow.forward(wrong.clone());
-        let (_attempt, third) = receive(&passing, OTHER, 0, &right);
+        let (_attempt, third) = receive(&cut_through, OTHER, 0, &right);
         slow.forward(wrong);
         drop(slow);
-        passing.end(OTHER, |_| true);
+        cut_through.end(OTHER, |_| true);
         assert_eq!(second.borrow().read(5, SIZE), Forward::Abandoned);
         assert!(third.borrow().read(0, SIZE) == Forward::Chunk(right));
     }
 
     #[test]
     fn the_pieces_of_an_overtaken_source_pass_no_more() {
-        let (passing, content) = passing(3);
-        passing.on_requested(ONE, 0..1);
-        passing.on_requested(OTHER, 1..2);
-        let mut slow = passing.begin(ONE, Piece(0)).expect("it passes");
+        let (cut_through, content) = cut_through(3);
+        cut_through.on_requested(ONE, 0..1);
+        cut_through.on_requested(OTHER, 1..2);
+        let mut slow = cut_through.begin(ONE, Piece(0)).expect("it passes");
         slow.forward(content.slice(..SIZE / 10));
-        let _quick = receive(&passing, OTHER, 1, &content);
-        passing.on_requested(ONE, 2..3);
-        assert_eq!(passing.pieces(), [Piece(1)]);
+        let _quick = receive(&cut_through, OTHER, 1, &content);
+        cut_through.on_requested(ONE, 2..3);
+        assert_eq!(cut_through.pieces(), [Piece(1)]);
     }
 
     #[test]
     fn a_peer_that_does_not_read_holds_few_pieces_in_memory() {
-        let (passing, content) = passing(RETAINED_MAX + 2);
+        let (cut_through, content) = cut_through(RETAINED_MAX + 2);
         let store = |piece: usize| {
-            let (attempt, follower) = receive(&passing, ONE, piece as u32, &content);
+            let (attempt, follower) = receive(&cut_through, ONE, piece as u32, &content);
             attempt.on_stored();
             follower
         };
