@@ -50,7 +50,7 @@ pub struct FsFile {
 }
 
 /// A batched `stat` uses one thread for at least this many paths.
-const GLANCES_MIN: usize = 1024;
+const STATS_PER_THREAD_MIN: usize = 1024;
 const DIR_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// The flags for a folder that is only passed through. On Linux, watchers of the folder then hear nothing.
 #[cfg(target_os = "linux")]
@@ -145,7 +145,7 @@ impl FsStore {
     }
 
     /// The group and the default ACL that new entries in the folder `dir` inherit.
-    fn bequest(&self, dir: &str) -> Option<(Option<u32>, Vec<u8>)> {
+    fn inherited_rights(&self, dir: &str) -> Option<(Option<u32>, Vec<u8>)> {
         let open = self.dir(dir, checked(dir).ok()?, DIR_FLAGS).ok()?;
         let stat = fs::fstat(&open).ok()?;
         // The BSDs and macOS always give the folder's group.
@@ -375,14 +375,14 @@ impl Store for FsStore {
     }
 
     fn inherits_alike(&self, one: &str, other: &str) -> bool {
-        one == other || self.bequest(one) == self.bequest(other)
+        one == other || self.inherited_rights(one) == self.inherited_rights(other)
     }
 
     fn can_give_group(&self, dir: &str, group: u32) -> bool {
         self.user.is_root()
             || getegid().as_raw() == group
             || getgroups().is_ok_and(|groups| groups.iter().any(|it| it.as_raw() == group))
-            || self.bequest(dir).is_some_and(|(given, _)| given == Some(group))
+            || self.inherited_rights(dir).is_some_and(|(given, _)| given == Some(group))
     }
 
     fn set_group(&self, path: &str, group: u32) {
@@ -429,7 +429,7 @@ impl Store for FsStore {
     }
 
     fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
-        in_parts(paths, GLANCES_MIN, |paths| {
+        in_parts(paths, STATS_PER_THREAD_MIN, |paths| {
             let mut last: Option<(&str, OwnedFd)> = None;
             let look = |&path| {
                 let (above, name) = checked(path).ok()?.rsplit_once('/').unwrap_or(("", path));

@@ -121,7 +121,7 @@ impl Library {
                 return Err(failure);
             }
             // Start this only after the folders are open, or every transfer would seem to be missing.
-            cx.spawn_background(Box::pin(receiver.clone().keep_duties(requested_reports)));
+            cx.spawn_background(Box::pin(receiver.clone().reconcile(requested_reports)));
             if records.state().table.digest() != 0 {
                 // This node may be the only one that has a record.
                 cx.activate();

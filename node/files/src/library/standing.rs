@@ -37,7 +37,7 @@ impl Library {
     /// No transfer has that name, or the node has stopped.
     pub async fn transfers(&self, name: Option<&str>) -> Result<TransfersView, LibraryError> {
         self.check_running()?;
-        self.sender.meet_peers().await;
+        self.sender.wait_for_peers().await;
         self.records.catch_up().await;
         Ok(self.survey_transfers(name).await?.0)
     }
@@ -48,7 +48,7 @@ impl Library {
     /// No transfer has that name, several folders have one, or no other node has confirmed the withdrawal.
     pub async fn withdraw(&self, name: &str, deletes: bool) -> Result<TransfersView, LibraryError> {
         self.check_running()?;
-        self.sender.meet_peers().await;
+        self.sender.wait_for_peers().await;
         self.records.catch_up().await;
         let named = self.named(Some(name))?;
         let mut locations: BTreeMap<String, &Location> =

@@ -108,9 +108,9 @@ struct Fetch {
 
 impl Fetch {
     async fn run(&mut self, inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>) -> Result<(), LibraryError> {
-        let mut look = interval(TICK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut now, mut is_first_look) = (Instant::now(), true);
+        let mut tick = interval(TICK_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut now, mut is_first_tick) = (Instant::now(), true);
         loop {
             self.carry_out(now);
             if self.planner.is_complete() {
@@ -142,14 +142,14 @@ impl Fetch {
                         self.on_event(now, peer, event);
                     }
                 }
-                _ = look.tick() => {
+                _ = tick.tick() => {
                     let swarm = self.swarm();
                     let around = self.surroundings(&swarm).await;
                     now = Instant::now();
-                    self.take_place(now, around.as_ref());
-                    self.look_for_sources(now, &swarm, around.as_ref());
+                    self.update_topology(now, around.as_ref());
+                    self.update_sources(now, &swarm, around.as_ref());
                     // Do not report the job as waiting while sources that were only just asked have yet to answer.
-                    if !std::mem::take(&mut is_first_look) || self.sources.is_empty() {
+                    if !std::mem::take(&mut is_first_tick) || self.sources.is_empty() {
                         self.report_progress();
                     }
                     if self.planner.explain() == Why::NoSource {
@@ -194,7 +194,7 @@ impl Fetch {
     }
 
     /// Tells the planner whether this node is in the ring of a push, or else divides the pieces within its site.
-    fn take_place(&mut self, now: Instant, around: Option<&Surroundings>) {
+    fn update_topology(&mut self, now: Instant, around: Option<&Surroundings>) {
         let ring = match (&self.job.pushed, around) {
             (Some(pushed), Some(around)) => around.ring(&pushed.peers),
             (Some(pushed), None) => Some(pushed.peers.clone()),
@@ -317,7 +317,7 @@ impl Fetch {
         around.choose(&holders, |peer| swarm.seeders.contains(peer), room)
     }
 
-    fn look_for_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) {
+    fn update_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) {
         self.leave_out_misstated(now);
         // Carry out the planner's quarantine outputs before choosing sources.
         self.carry_out(now);

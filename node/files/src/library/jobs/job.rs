@@ -352,12 +352,12 @@ impl Job {
 
     /// Whether the job's package is a transfer of `peer`.
     pub(crate) fn is_sent_by(&self, peer: PeerId) -> bool {
-        self.subject.transfer().is_some_and(|heading| heading.sender == Sender::of_peer(peer))
+        self.subject.transfer().is_some_and(|transfer_name| transfer_name.sender == Sender::of_peer(peer))
     }
 
     /// Whether the job's package is the dry run of a transfer.
     pub(crate) fn is_dry_run(&self) -> bool {
-        self.subject.transfer().is_some_and(|heading| heading.is_dry_run)
+        self.subject.transfer().is_some_and(|transfer_name| transfer_name.is_dry_run)
     }
 
     /// The peer that has pushed the package, before the job began or while it ran.

@@ -90,7 +90,7 @@ impl Inventory {
             .values()
             .filter(|it| it.attributes.is_for_all() && !held.contains_key(&it.manifest.id()));
         offered.extend(
-            snapshots.map(|snapshot| Entry::new(&snapshot.manifest, snapshot.heading.title(), Holding::Complete)),
+            snapshots.map(|snapshot| Entry::new(&snapshot.manifest, snapshot.transfer_name.title(), Holding::Complete)),
         );
         sort::by_key(&mut offered, |entry| entry.package);
         // A stored transfer may have a time as its version, which peers would mistake for an author's newest version.

@@ -44,7 +44,7 @@ pub(crate) use self::{
         unpacker,
     },
     selector::compare_versions,
-    snapshot::{Files, Manner, SentHashes, Snapshot, hop_on_disk},
+    snapshot::{Files, SendSettings, SentHashes, Snapshot, hop_on_disk},
 };
 pub use self::{
     folders::{FolderState, Memory},

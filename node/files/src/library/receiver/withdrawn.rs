@@ -17,7 +17,7 @@ const KEPT_S: u64 = 24 * 3600;
 
 impl Receiver {
     /// Marks the download of `package` in `folder` as withdrawn, so that it does not go on by itself.
-    pub(super) async fn shelve(
+    pub(super) async fn mark_withdrawn(
         self: &Arc<Self>,
         root: &Arc<Root>,
         folder: String,

@@ -39,7 +39,7 @@ use super::{
     error::LibraryError,
     exchange::Exchange,
     jobs::{Job, Jobs, Kind},
-    packages::{Files, Listing, Manner, Packages, ReadRequest, SentHashes, Snapshot, now_ms, now_s},
+    packages::{Files, Listing, Packages, ReadRequest, SendSettings, SentHashes, Snapshot, now_ms, now_s},
     receiver::Receiver,
     records::Records,
 };
@@ -193,7 +193,7 @@ impl Sender {
         let audience = Audience::new(&order.to);
         self.records.catch_up().await;
         if order.keep_offering.is_none() {
-            self.meet(&audience, order.standing).await?;
+            self.wait_for_targets(&audience, order.standing).await?;
         }
         // A node that has just started may have met its first peer meanwhile.
         if !self.records.is_current() {
@@ -244,7 +244,7 @@ impl Sender {
         let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
         let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
         let terms = Terms { removal: order.removal, source: order.listing.source_id(), serial: order.serial };
-        let manner = Manner {
+        let settings = SendSettings {
             sender: SenderId::of_peer(self.cx.me),
             is_dry_run: order.dry_run,
             is_for_all: audience.is_everybody() && !order.dry_run,
@@ -255,9 +255,9 @@ impl Sender {
         let is_alone = !matches!(reading, Reading::Listed(Some(_)));
         let snapshot = Arc::new(match reading {
             Reading::Listed(command) => {
-                self.pack((Files::new(order.listing, command), manner), order.declaration.clone(), deadline).await?
+                self.pack((Files::new(order.listing, command), settings), order.declaration.clone(), deadline).await?
             }
-            Reading::Missing => Snapshot::stand_in(order.listing, manner)?,
+            Reading::Missing => Snapshot::placeholder(order.listing, settings)?,
         });
         let packed = Arc::clone(&snapshot);
         let is_relisted = order.keep_offering.is_some()
@@ -285,7 +285,7 @@ impl Sender {
 
     async fn pack(
         self: &Arc<Self>,
-        (files, manner): (Files, Manner),
+        (files, settings): (Files, SendSettings),
         declaration: Option<Declaration>,
         deadline: Option<Instant>,
     ) -> Result<Snapshot, LibraryError> {
@@ -295,7 +295,7 @@ impl Sender {
             .blocking(move || {
                 let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
                 let keep_going = || !unwanted.is_cancelled() && !is_late();
-                let mut snapshot = match Snapshot::pack(files, manner, &sender.sent_hashes, &keep_going) {
+                let mut snapshot = match Snapshot::pack(files, settings, &sender.sent_hashes, &keep_going) {
                     Err(LibraryError::Cancelled) if is_late() => {
                         Err(LibraryError::TimedOut("the timeout expired before it was read".to_owned()))
                     }
@@ -311,16 +311,16 @@ impl Sender {
     /// waits for any other of that name, unless that is kept on offer. One that `is_resumed` is refused if a newer one
     /// has begun since the restart.
     async fn begin_transfer(&self, transfer: &Arc<Transfer>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
-        let Snapshot { heading, manifest, .. } = &*transfer.snapshot;
-        let title = heading.title();
+        let Snapshot { transfer_name, manifest, .. } = &*transfer.snapshot;
+        let title = transfer_name.title();
         if !self.packages.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
             return Err(LibraryError::NotFound(format!(
                 "{} is not offered to others: see --library-allow",
                 title.name
             )));
         }
-        let subject = Subject::Transfer(heading.clone());
-        let data_dir = if heading.is_dry_run { None } else { self.cx.data_dir.as_deref() };
+        let subject = Subject::Transfer(transfer_name.clone());
+        let data_dir = if transfer_name.is_dry_run { None } else { self.cx.data_dir.as_deref() };
         let files = data_dir.map(|dir| Saved::new(dir, &transfer.snapshot.listing().name));
         let mut ended_offer = None;
         loop {
@@ -331,7 +331,8 @@ impl Sender {
                     return Err(LibraryError::Busy(format!("{} was sent again", title.name)));
                 }
                 let running = self.jobs.offering(&subject);
-                let earlier = transfers.running.values().find(|earlier| earlier.snapshot.heading == *heading);
+                let earlier =
+                    transfers.running.values().find(|earlier| earlier.snapshot.transfer_name == *transfer_name);
                 match (running, earlier) {
                     (Some(job), None) => job.cancel(),
                     (Some(job), Some(earlier)) if transfer.repeats(earlier) => {

@@ -15,7 +15,7 @@ use super::{POLL_INTERVAL, Sender};
 use crate::library::{error::LibraryError, packages::now_s, port::Rows};
 
 /// A node that has just started gets this long to discover a targeted node.
-const MEETING_TIME: Duration = Duration::from_secs(2);
+const DISCOVERY_TIME: Duration = Duration::from_secs(2);
 /// Timeout for a node to tell its platform.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,11 +37,11 @@ impl Sender {
                 (names.label, names.tags) = (view.label, view.tags);
             }
         }
-        let mut bearers: BTreeMap<Option<String>, usize> = BTreeMap::new();
-        live.iter().for_each(|row| *bearers.entry(row.label.clone()).or_default() += 1);
+        let mut label_counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
+        live.iter().for_each(|row| *label_counts.entry(row.label.clone()).or_default() += 1);
         for row in live {
             let (names, availability) = known.entry(row.peer).or_insert((Names::default(), Availability::Gone));
-            names.has_twin |= bearers.get(&row.label).is_some_and(|count| *count > 1);
+            names.has_twin |= label_counts.get(&row.label).is_some_and(|count| *count > 1);
             (names.label, names.site) = (row.label, row.site);
             *availability = if row.library.is_some() { Availability::Able } else { Availability::NoLibrary };
         }
@@ -77,17 +77,17 @@ impl Sender {
     }
 
     /// Lets a node that has just started wait briefly for a peer with a library.
-    pub(crate) async fn meet_peers(&self) {
+    pub(crate) async fn wait_for_peers(&self) {
         // The caller finds out by itself whether there is such a peer.
-        let _ = self.meet(&Audience::new(&["all".to_owned()]), false).await;
+        let _ = self.wait_for_targets(&Audience::new(&["all".to_owned()]), false).await;
     }
 
     /// Fails if `audience` selects no node. Waits briefly for another one that can take something.
-    pub(super) async fn meet(&self, audience: &Audience, is_standing: bool) -> Result<(), LibraryError> {
+    pub(super) async fn wait_for_targets(&self, audience: &Audience, is_standing: bool) -> Result<(), LibraryError> {
         loop {
             let known = self.candidates(audience, is_standing).await?;
             let meant: Vec<(PeerId, Availability)> = audience.select(&known).map(|(peer, _, it)| (peer, it)).collect();
-            let is_new = self.started.elapsed() < MEETING_TIME;
+            let is_new = self.started.elapsed() < DISCOVERY_TIME;
             if meant.is_empty() && !is_new {
                 let which = match audience.is_everybody() {
                     true => "no other node is known".to_owned(),

@@ -153,7 +153,7 @@ fn location_of(snapshot: &Snapshot) -> Location {
 fn description_of(snapshot: &Snapshot) -> Description {
     Description::new(
         snapshot.manifest.id(),
-        snapshot.heading.name.clone(),
+        snapshot.transfer_name.name.clone(),
         &snapshot.attributes,
         snapshot.options.clone(),
     )

@@ -7,7 +7,7 @@ use banyan_system::lock;
 use super::{Sender, Transfer};
 use crate::library::{
     error::LibraryError,
-    packages::{Files, Manner},
+    packages::{Files, SendSettings},
 };
 
 impl Sender {
@@ -15,9 +15,9 @@ impl Sender {
     pub(super) async fn relist(self: &Arc<Self>, transfer: &Transfer) -> Result<Arc<Transfer>, LibraryError> {
         let snapshot = Arc::clone(&transfer.snapshot);
         let list = move || {
-            let manner = snapshot.manner.clone();
-            let listing = snapshot.listing().again(&manner.options.excludes)?;
-            Ok((Files::new(listing, None), manner))
+            let settings = snapshot.settings.clone();
+            let listing = snapshot.listing().again(&settings.options.excludes)?;
+            Ok((Files::new(listing, None), settings))
         };
         self.replace(transfer, self.cx.blocking(list).await?).await
     }
@@ -31,11 +31,11 @@ impl Sender {
     async fn replace(
         self: &Arc<Self>,
         transfer: &Transfer,
-        (files, mut manner): (Files, Manner),
+        (files, mut settings): (Files, SendSettings),
     ) -> Result<Arc<Transfer>, LibraryError> {
         // The record of a standing transfer names its content.
-        manner.options.version += u64::from(transfer.declaration.is_some());
-        let snapshot = Arc::new(self.pack((files, manner), transfer.declaration.clone(), transfer.deadline).await?);
+        settings.options.version += u64::from(transfer.declaration.is_some());
+        let snapshot = Arc::new(self.pack((files, settings), transfer.declaration.clone(), transfer.deadline).await?);
         let next = Arc::new(Transfer { snapshot, ..transfer.clone() });
         let replaced = transfer.snapshot.manifest.id();
         {

@@ -72,7 +72,7 @@ pub(crate) enum ReadFault {
 
 /// The settings with which a snapshot is sent.
 #[derive(Debug, Clone)]
-pub(crate) struct Manner {
+pub(crate) struct SendSettings {
     pub(crate) sender: Sender,
     pub(crate) is_dry_run: bool,
     /// Whether the snapshot is listed for all nodes.
@@ -86,16 +86,16 @@ pub(crate) struct Manner {
 /// Something that this node is sending.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
-    pub(crate) heading: TransferName,
+    pub(crate) transfer_name: TransferName,
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) attributes: Attributes,
     pub(crate) terms: Terms,
     pub(crate) options: TransferOptions,
     /// The paths from the source that are not sent, each with the reason.
     pub(crate) skipped: Vec<(String, String)>,
-    /// Whether it is only a [placeholder](Self::stand_in) for a source that is missing.
-    pub(crate) is_stand_in: bool,
-    pub(crate) manner: Manner,
+    /// Whether it is only a [placeholder](Self::placeholder) for a source that is missing.
+    pub(crate) is_placeholder: bool,
+    pub(crate) settings: SendSettings,
     /// The paths and contents of the generated files, which are on no disk: the version file and the link list.
     made: Vec<(&'static str, Bytes)>,
     files: Files,
@@ -158,8 +158,8 @@ impl Files {
             Some(opened) => self.listing.read((file, opened), offset, buffer),
             None => {
                 let (answer, answered) = oneshot::channel();
-                let errand = ReadRequest { file, offset, bytes: buffer.len(), answer };
-                let asked = self.command.as_ref().and_then(|command| command.blocking_send(errand).ok());
+                let request = ReadRequest { file, offset, bytes: buffer.len(), answer };
+                let asked = self.command.as_ref().and_then(|command| command.blocking_send(request).ok());
                 match asked.and_then(|()| answered.blocking_recv().ok()) {
                     Some(Ok(bytes)) if bytes.len() == buffer.len() => {
                         buffer.copy_from_slice(&bytes);
@@ -179,19 +179,22 @@ impl Snapshot {
     /// same id. Blocks.
     pub(crate) fn pack(
         files: Files,
-        manner: Manner,
+        settings: SendSettings,
         hashes: &SentHashes,
         keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
         let listing = &files.listing;
-        let mut heading =
-            TransferName { name: listing.name.clone(), sender: manner.sender.clone(), is_dry_run: manner.is_dry_run };
-        let version_file = heading.version_file();
+        let mut transfer_name = TransferName {
+            name: listing.name.clone(),
+            sender: settings.sender.clone(),
+            is_dry_run: settings.is_dry_run,
+        };
+        let version_file = transfer_name.version_file();
         // Receivers read the name from the version file, which cannot hold every one. The options have the exact name.
-        let title =
-            Title::new(&listing.name, &heading.sender.version()).and_then(|_| Title::read(version_file.as_bytes(), ""));
-        heading.name = title.map_err(|error| bad(&error))?.name;
+        let title = Title::new(&listing.name, &transfer_name.sender.version())
+            .and_then(|_| Title::read(version_file.as_bytes(), ""));
+        transfer_name.name = title.map_err(|error| bad(&error))?.name;
         let mut entries = Vec::with_capacity(listing.files.len() + 2);
         let mut unread = BTreeMap::new();
         for (file, hashed) in listing.files.iter().zip(hashes.of(&files, keep_going)?) {
@@ -223,23 +226,23 @@ impl Snapshot {
             special: skipped.iter().filter(|(_, why)| why == SPECIAL).map(|(path, _)| path.clone()).collect(),
             outward_links: listing.outward_paths(),
             companions: listing.companions.clone(),
-            link_list: if heading.is_dry_run || link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
+            link_list: if transfer_name.is_dry_run || link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
                 link_list
             } else {
                 Vec::new()
             },
-            ..manner.options.clone()
+            ..settings.options.clone()
         };
         Ok(Self {
-            heading,
-            attributes: attributes(listing, &manifest, &listed, (&manner, !links.0.is_empty())),
+            transfer_name,
+            attributes: attributes(listing, &manifest, &listed, (&settings, !links.0.is_empty())),
             manifest: Arc::new(manifest),
-            terms: manner.terms,
+            terms: settings.terms,
             options,
             skipped,
-            is_stand_in: false,
-            pace: manner.rate.map(|rate| (rate.max(1), Mutex::new(Instant::now()))),
-            manner,
+            is_placeholder: false,
+            pace: settings.rate.map(|rate| (rate.max(1), Mutex::new(Instant::now()))),
+            settings,
             made,
             files,
             listed,
@@ -248,10 +251,10 @@ impl Snapshot {
     }
 
     /// A placeholder that keeps a transfer on offer until its source can be listed again. It has no file, and is in no catalog.
-    pub(crate) fn stand_in(listing: Listing, manner: Manner) -> Result<Self, LibraryError> {
-        let unlisted = Manner { is_for_all: false, ..manner.clone() };
+    pub(crate) fn placeholder(listing: Listing, settings: SendSettings) -> Result<Self, LibraryError> {
+        let unlisted = SendSettings { is_for_all: false, ..settings.clone() };
         let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &SentHashes::default(), &|| true)?;
-        Ok(Self { is_stand_in: true, manner, files: Files::new(listing, None), ..empty })
+        Ok(Self { is_placeholder: true, settings, files: Files::new(listing, None), ..empty })
     }
 
     /// Whether a file has failed since it was hashed, and the others can be sent without it.
@@ -269,7 +272,7 @@ impl Snapshot {
 
     /// What to pack in place of this snapshot: its files without the one that has failed, and without all others that have
     /// changed by now. Blocks.
-    pub(crate) fn remainder(&self) -> (Files, Manner) {
+    pub(crate) fn remainder(&self) -> (Files, SendSettings) {
         let mut files = self.files.clone();
         let all = 0..files.listing.files.len();
         let unread: Vec<Option<Unread>> = all.map(|file| files.listing.open(file).err()).collect();
@@ -281,7 +284,7 @@ impl Snapshot {
         if let Some((file, ReadFault::OfFile(unread))) = self.fault.get() {
             files.left_out.insert(*file, unread.clone());
         }
-        (files, self.manner.clone())
+        (files, self.settings.clone())
     }
 
     pub(crate) const fn listing(&self) -> &Listing {
@@ -365,7 +368,7 @@ fn attributes(
     listing: &Listing,
     manifest: &Manifest,
     listed: &[Option<usize>],
-    (Manner { is_for_all, terms, .. }, has_links): (&Manner, bool),
+    (SendSettings { is_for_all, terms, .. }, has_links): (&SendSettings, bool),
 ) -> Attributes {
     let files = || listed.iter().map(|index| index.and_then(|index| listing.files.get(index)));
     let plain =
@@ -406,7 +409,7 @@ mod tests {
         let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
         let pack = |listing: &Listing, command| {
             let terms = Terms { removal: Default::default(), source: 0, serial: 0 };
-            let manner = Manner {
+            let settings = SendSettings {
                 sender: sender.clone(),
                 is_dry_run: false,
                 is_for_all: true,
@@ -414,15 +417,15 @@ mod tests {
                 terms,
                 options: TransferOptions::default(),
             };
-            Snapshot::pack(Files::new(listing.clone(), command), manner, &SentHashes::default(), &|| true)
+            Snapshot::pack(Files::new(listing.clone(), command), settings, &SentHashes::default(), &|| true)
         };
         let id = pack(&listing, None).expect("packs").manifest.id();
         assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));
 
-        let (command, mut errands) = mpsc::channel(1);
+        let (command, mut requests) = mpsc::channel(1);
         let reader = thread::spawn(move || {
             for _ in 0..2 {
-                let ReadRequest { file, offset, bytes, answer } = errands.blocking_recv().expect("it is asked");
+                let ReadRequest { file, offset, bytes, answer } = requests.blocking_recv().expect("it is asked");
                 let (opened, mut buffer) = (listing.open(file).expect("opens"), vec![0; bytes]);
                 answer.send(listing.read((file, &opened), offset, &mut buffer).map(|()| buffer)).expect("it waits");
             }

@@ -37,7 +37,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of transfers that are caught up with at a time: half of the jobs that may run.
 const TRANSFERS_MAX: usize = 32;
 /// The interval at which new peers are asked. The delay lets a sender that still offers something come first.
-const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// A machine has slept if an interval takes this long. A sender gives a target up after the same time.
 const SLEPT_MS: i64 = 20_000;
 
@@ -132,7 +132,7 @@ impl Receiver {
         let (mut asked, mut tried, mut back_ms) = (BTreeSet::new(), BTreeSet::new(), now_ms());
         loop {
             let before_ms = now_ms();
-            sleep(LOOK_INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
             let mut peers: Vec<PeerId> = self.packages.members().into_iter().collect();
             if peers.is_empty() || now_ms() - before_ms > SLEPT_MS {
                 (asked, tried, back_ms) = (BTreeSet::new(), BTreeSet::new(), now_ms());

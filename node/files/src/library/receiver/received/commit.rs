@@ -11,7 +11,7 @@ use banyan_system::{lock, logging};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
-    Coming, Fetched, SharedProgress,
+    Fetched, Incoming, SharedProgress,
     answers::author_of,
     preparing::Progress,
     site::{Destination, superseded},
@@ -40,24 +40,24 @@ enum Committed {
 
 /// Plans the update of the received folder at `to`. `None` if a file that the download has left out has changed. Blocks.
 pub(super) fn plan(
-    coming: &Coming,
+    incoming: &Incoming,
     to: &Destination,
     made: Made,
     known: (&mut Survey, Option<&Unfetched>),
     job: &Job,
 ) -> Result<Option<Update>, LibraryError> {
-    match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| job.keep_going()) {
+    match to.root.library.plan(to.at(), (&incoming.receipt, made), known, &mut |_| job.keep_going()) {
         Ok(mut update) => {
             update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
             // A revision that no node can store must not replace the one in effect.
-            if !coming.options().record.is_empty()
+            if !incoming.options().record.is_empty()
                 && let Some(text) =
                     update.dead_links().after("these links would lead nowhere; send it with --copy-unsafe-links:")
             {
                 return Err(LibraryError::BadPackage(text));
             }
-            to.check_parts(coming, update.overlaps())?;
-            match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| coming.is_older_than(part)) {
+            to.check_parts(incoming, update.overlaps())?;
+            match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| incoming.is_older_than(part)) {
                 Some(newer) => Err(superseded(&to.root, newer)),
                 None => Ok(Some(update)),
             }
@@ -74,7 +74,7 @@ pub(super) fn remark_on(job: &Job, update: &Update) {
     }
 }
 
-impl Coming {
+impl Incoming {
     /// The absolute path of the file or folder at `to`.
     fn path_at(&self, to: &Destination) -> PathBuf {
         let source = self.attributes().source_in_package(self.name());
@@ -96,15 +96,15 @@ impl Receiver {
     pub(super) async fn commit_shallow(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        coming: &Coming,
+        incoming: &Incoming,
         to: &Destination,
     ) -> Result<bool, LibraryError> {
-        if !to.has_had(coming) {
+        if !to.has_had(incoming) {
             return Ok(false);
         }
-        let Some(made) = coming.known_made(to) else { return Ok(false) };
+        let Some(made) = incoming.known_made(to) else { return Ok(false) };
         let turn = self.turn_for(job, (&to.root, &to.site.top)).await?;
-        let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
         let touch_up = move |root: &Root| {
             // Another transfer may have been committed meanwhile.
             let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
@@ -128,17 +128,17 @@ impl Receiver {
             Ok::<_, LibraryError>(Some(effects))
         };
         let Some(committed) = to.root.operate(&self.cx, touch_up).await? else { return Ok(false) };
-        let bytes = coming.receipt.manifest.bytes();
+        let bytes = incoming.receipt.manifest.bytes();
         job.set_bytes(bytes, bytes);
         job.note([format!("{} {} is here already", job.name, job.version)]);
-        self.conclude(job, (coming, to), committed, turn).await.map(|()| true)
+        self.conclude(job, (incoming, to), committed, turn).await.map(|()| true)
     }
 
     /// Carries out the removals of the transfer ahead of its download, which leaves out the `unfetched` files.
     pub(super) async fn clear_away(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        (coming, planned): (Coming, Destination),
+        (incoming, planned): (Incoming, Destination),
         unfetched: Unfetched,
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
@@ -148,9 +148,9 @@ impl Receiver {
         let clear = move |root: &Root| {
             let mut progress = lock(&progress);
 
-            if let Some(to) = planned.chosen_again(&receiver.packages.writable_roots()?, &coming)?
-                && let Some(made) = coming.known_made(&to)
-                && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &job)?
+            if let Some(to) = planned.chosen_again(&receiver.packages.writable_roots()?, &incoming)?
+                && let Some(made) = incoming.known_made(&to)
+                && let Some(update) = plan(&incoming, &to, made, (&mut progress.survey, None), &job)?
             {
                 let changes = root.library.clear_away(update, &unfetched)?;
                 return Ok(progress.reception.handle_cleared(changes));
@@ -164,14 +164,14 @@ impl Receiver {
     pub(super) async fn commit(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        (coming, planned): (Coming, Destination),
+        (incoming, planned): (Incoming, Destination),
         fetched: Fetched,
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
         let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
         job.set_running(Phase::Committing);
         let (receiver, running, known, so_far) =
-            (Arc::clone(self), Arc::clone(job), coming.clone(), Arc::clone(progress));
+            (Arc::clone(self), Arc::clone(job), incoming.clone(), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
         let commit = move |_: &Root| receiver.commit_download(&running, (known, &planned), fetched, &mut lock(&so_far));
         let to = match root.operate(&self.cx, commit).await? {
@@ -182,28 +182,28 @@ impl Receiver {
         let effects = lock(progress).reception.take_effects();
         let Changes { added, changed, removed, .. } = effects.changes;
         job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
-        self.conclude(job, (&coming, &to), effects, turn).await.map(|()| Sequel::Done)
+        self.conclude(job, (&incoming, &to), effects, turn).await.map(|()| Sequel::Done)
     }
 
     /// The part of [`Self::commit`] during which nothing else changes the root. Blocks.
     fn commit_download(
         &self,
         job: &Job,
-        (coming, planned): (Coming, &Destination),
+        (incoming, planned): (Incoming, &Destination),
         Fetched { mut download, work, unfetched }: Fetched,
         progress: &mut Progress,
     ) -> Result<Committed, LibraryError> {
         if job.first_offer.get().is_some() {
-            download.set_attributes(coming.attributes())?;
+            download.set_attributes(incoming.attributes())?;
         }
-        let Some(to) = planned.chosen_again(&self.packages.writable_roots()?, &coming)? else {
+        let Some(to) = planned.chosen_again(&self.packages.writable_roots()?, &incoming)? else {
             return Ok(Committed::Less(progress.reception.handle_overtaken()));
         };
-        to.check_users_folder(&coming, &unfetched)?;
+        to.check_users_folder(&incoming, &unfetched)?;
         let made = download.seal()?;
 
-        let coming = self.without_hidden_copies(coming, &to);
-        let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), job)? else {
+        let incoming = self.without_hidden_copies(incoming, &to);
+        let Some(update) = plan(&incoming, &to, made, (&mut progress.survey, Some(&unfetched)), job)? else {
             return Ok(Committed::Less(progress.reception.handle_overtaken()));
         };
         if !job.keep_going() {
@@ -211,8 +211,8 @@ impl Receiver {
         }
         let is_last = progress.reception.is_last(&unfetched);
         if is_last {
-            if update.changes().is_any() || progress.reception.has_begun() || !to.has_had(&coming) {
-                self.owe_for(job, &coming, &to)?;
+            if update.changes().is_any() || progress.reception.has_begun() || !to.has_had(&incoming) {
+                self.owe_for(job, &incoming, &to)?;
             }
             remark_on(job, &update);
         }
@@ -225,7 +225,7 @@ impl Receiver {
         if let Err(error) = to.root.save_purpose(&work, None) {
             logging::warn!(name = job.name, %error, "cannot record that a download has ended");
         }
-        let files = (0..coming.receipt.manifest.files().len()).filter(|file| coming.is_from_source(*file));
+        let files = (0..incoming.receipt.manifest.files().len()).filter(|file| incoming.is_from_source(*file));
         Ok(match progress.reception.handle_committed(&unfetched, files, effects) {
             Sequel::Done => Committed::All(to),
             sequel => Committed::Less(sequel),
@@ -233,20 +233,20 @@ impl Receiver {
     }
 
     /// Lets a single file be replaced without an old copy if the inbox shares it. The user's changes stay there.
-    pub(super) fn without_hidden_copies(&self, mut coming: Coming, to: &Destination) -> Coming {
+    pub(super) fn without_hidden_copies(&self, mut incoming: Incoming, to: &Destination) -> Incoming {
         if self.inbox.is_some() && to.earlier.as_ref().is_some_and(|earlier| has_other_names(&to.root, earlier)) {
-            let options = TransferOptions { overwrite: true, ..coming.options().clone() };
-            coming.receipt.attributes = Some(coming.attributes().clone().with_options(options));
+            let options = TransferOptions { overwrite: true, ..incoming.options().clone() };
+            incoming.receipt.attributes = Some(incoming.attributes().clone().with_options(options));
         }
-        coming
+        incoming
     }
 
-    /// Records a pending run of the on-arrival program for `coming`, if that was pushed or is caught up with. Blocks.
-    fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
+    /// Records a pending run of the on-arrival program for `incoming`, if that was pushed or is caught up with. Blocks.
+    fn owe_for(&self, job: &Job, incoming: &Incoming, to: &Destination) -> Result<(), LibraryError> {
         // A job that has resumed after a restart has only the options that were saved.
-        let is_missed = job.options.get().is_some() || (!coming.options().name.is_empty() && !to.has_had(coming));
-        let missed = if is_missed { author_of(&coming.receipt) } else { None };
-        match coming.pushed_by.or(missed) {
+        let is_missed = job.options.get().is_some() || (!incoming.options().name.is_empty() && !to.has_had(incoming));
+        let missed = if is_missed { author_of(&incoming.receipt) } else { None };
+        match incoming.pushed_by.or(missed) {
             Some(sender) => self.owe(&to.root, PendingRun::new(job, &to.site.top, sender)),
             None => Ok(()),
         }
@@ -256,19 +256,19 @@ impl Receiver {
     async fn conclude(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        (coming, to): (&Coming, &Destination),
+        (incoming, to): (&Incoming, &Destination),
         effects: Effects,
         turn: OwnedMutexGuard<()>,
     ) -> Result<(), LibraryError> {
         let (shortfall, stayed) = (effects.shortfall("has arrived"), effects.remark_on_stayed());
         let Effects { changes, set_aside, postpones_removals, .. } = effects;
         self.packages.refresh();
-        coming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
+        incoming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
         for remark in [set_aside.after(&format!("{WHAT_MAKES_WAY} is now")), stayed].into_iter().flatten() {
             job.note(job.view().note.into_iter().chain([remark.clone()]));
             job.add_remark(remark);
         }
-        let (receiver, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let (receiver, running, incoming, at) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
         let deliver = move || {
             if let Some(text) = shortfall {
                 // The program must not run on an incomplete folder. The transfer that completes it records the run again.
@@ -276,9 +276,9 @@ impl Receiver {
                 return Err(failure(&running, text, postpones_removals));
             }
             let keep_going = || running.keep_going();
-            let owe = || receiver.owe_for(&running, &coming, &at);
+            let owe = || receiver.owe_for(&running, &incoming, &at);
             let delivered =
-                receiver.deliver((&at.root, &at.site.top), coming.options().overwrite, (&owe, &keep_going))?;
+                receiver.deliver((&at.root, &at.site.top), incoming.options().overwrite, (&owe, &keep_going))?;
             let Some(delivered) = delivered else { return Ok(false) };
             delivered.tell(&running, "is now");
             running.delivered.get_or_init(|| delivered.place);

@@ -3,7 +3,7 @@
 use banyan_library::{Effects, Outcome, raw_names::shown};
 
 use super::{
-    Coming,
+    Incoming,
     commit::{WHAT_MAKES_WAY, failure, plan, remark_on},
     preparing::{Progress, SpaceCheck},
     site::Destination,
@@ -15,22 +15,22 @@ const LISTED_MAX: usize = 10_000;
 
 impl Receiver {
     /// Notes what the transfer would change at `to`, and fails as the transfer would. Blocks.
-    pub(super) fn dry_run(&self, job: &Job, coming: Coming, to: &Destination) -> Result<(), LibraryError> {
+    pub(super) fn dry_run(&self, job: &Job, incoming: Incoming, to: &Destination) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NoSource(format!("the links of {}", job.name));
-        let overwrite = coming.options().overwrite;
-        let coming = self.without_hidden_copies(coming, to);
+        let overwrite = incoming.options().overwrite;
+        let incoming = self.without_hidden_copies(incoming, to);
         let library = &to.root.library;
-        let made = coming.known_made(to).ok_or_else(unknown)?;
+        let made = incoming.known_made(to).ok_or_else(unknown)?;
         let mut progress = Progress::default();
-        progress.next_step((&coming, to), SpaceCheck::default(), job)?;
-        let update = plan(&coming, to, made, (&mut progress.survey, None), job)?.ok_or_else(unknown)?;
+        progress.next_step((&incoming, to), SpaceCheck::default(), job)?;
+        let update = plan(&incoming, to, made, (&mut progress.survey, None), job)?.ok_or_else(unknown)?;
 
         let (effects, listed) = library.forecast(&update)?;
         let (shortfall, stayed) = (effects.shortfall("would arrive"), effects.remark_on_stayed());
         let Effects { changes, set_aside, postpones_removals, .. } = effects;
         remark_on(job, &update);
         let first = listed.iter().take(LISTED_MAX).map(|(change, path)| (*change, shown(path))).collect();
-        coming.note_outcome(job, to, Outcome { changes, listed: first, ..Outcome::default() });
+        incoming.note_outcome(job, to, Outcome { changes, listed: first, ..Outcome::default() });
         if listed.len() > LISTED_MAX {
             job.add_remark(format!("{} more paths would change", listed.len() - LISTED_MAX));
         }

@@ -45,7 +45,7 @@ use crate::library::{
 
 /// An incoming transfer, as far as it is known before its pieces arrive.
 #[derive(Debug, Clone)]
-struct Coming {
+struct Incoming {
     /// Its title and its attributes are always set.
     receipt: Receipt,
     sender: Sender,
@@ -64,7 +64,7 @@ struct Fetched {
 /// The progress of a transfer, shared by its steps on blocking threads.
 type SharedProgress = Arc<Mutex<Progress>>;
 
-impl Coming {
+impl Incoming {
     fn title(&self) -> &Title {
         self.receipt.title.as_ref().expect("it was made with a title")
     }
@@ -162,7 +162,7 @@ impl Receiver {
                 self.abandon(&root, folder).await?;
                 root.operate(&self.cx, |root| root.load_received()).await;
             } else {
-                self.shelve(&root, folder, job.package).await?;
+                self.mark_withdrawn(&root, folder, job.package).await?;
             }
         }
         self.packages.refresh();
@@ -172,9 +172,9 @@ impl Receiver {
     async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Sequel, LibraryError> {
         let roots = self.packages.writable_roots()?;
         let paused = self.packages.paused_download(job, roots.clone()).await?;
-        let (mut coming, liars) = self.learn(job, paused.as_ref()).await?;
+        let (mut incoming, liars) = self.fetch_details(job, paused.as_ref()).await?;
         job.set_running(Phase::Checking);
-        let (choosing, is_dry_run) = (coming.clone(), job.is_dry_run());
+        let (choosing, is_dry_run) = (incoming.clone(), job.is_dry_run());
         let choose = move || {
             for root in roots.iter().filter(|_| !is_dry_run) {
                 if root.library.catch_up(&root.folder_for_title(&choosing.title().name, Some(&choosing.sender)))? {
@@ -184,11 +184,11 @@ impl Receiver {
             Destination::choose(&roots, &choosing)
         };
         let to = self.cx.blocking(choose).await?;
-        job.earlier_sender.get_or_init(|| to.colleague(&coming));
-        self.note_replaced(&mut coming, &to);
+        job.earlier_sender.get_or_init(|| to.other_sender(&incoming));
+        self.note_replaced(&mut incoming, &to);
         if is_dry_run {
             let (receiver, job) = (Arc::clone(self), Arc::clone(job));
-            return self.cx.blocking(move || receiver.dry_run(&job, coming, &to)).await.map(|()| Sequel::Done);
+            return self.cx.blocking(move || receiver.dry_run(&job, incoming, &to)).await.map(|()| Sequel::Done);
         }
         let download = match &paused {
             None => Unfinished::Nowhere,
@@ -198,21 +198,21 @@ impl Receiver {
         let opening = lock(progress).reception.open(download);
         match (opening, paused) {
             (Opening::Abandon, Some(paused)) => self.abandon(&paused.root, paused.folder).await?,
-            (Opening::TouchUp, _) if self.commit_shallow(job, &coming, &to).await? => return Ok(Sequel::Done),
+            (Opening::TouchUp, _) if self.commit_shallow(job, &incoming, &to).await? => return Ok(Sequel::Done),
             _ => {}
         }
-        let (work, unfetched) = self.next_step(job, (&coming, &to), progress, download == Unfinished::Here).await?;
+        let (work, unfetched) = self.next_step(job, (&incoming, &to), progress, download == Unfinished::Here).await?;
         if work == Work::ClearAway {
-            return self.clear_away(job, (coming, to), unfetched, progress).await;
+            return self.clear_away(job, (incoming, to), unfetched, progress).await;
         }
-        let mut fetched = self.open_for_received(job, &mut coming, &to, unfetched).await?;
+        let mut fetched = self.open_for_received(job, &mut incoming, &to, unfetched).await?;
         if let Some(snapshot) = self.own_snapshot(job)? {
             let fetched = self.copy_from_source(job, snapshot, fetched).await?;
-            return self.commit(job, (coming, to), fetched, progress).await;
+            return self.commit(job, (incoming, to), fetched, progress).await;
         }
         if !fetched.download.have().is_full()
-            && coming.pushed_by.is_none()
-            && coming.options().record.is_empty()
+            && incoming.pushed_by.is_none()
+            && incoming.options().record.is_empty()
             && to.earlier.is_some()
             && self.exchange.holders(job).is_empty()
         {
@@ -224,7 +224,7 @@ impl Receiver {
         }
         let old = (&to.root, Places::ReceivedFolder(to.site.clone()));
         fetched.download = self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &liars)).await?;
-        let deferred = fetched.unfetched.deferred.iter().flat_map(|file| coming.receipt.manifest.pieces_of(*file));
+        let deferred = fetched.unfetched.deferred.iter().flat_map(|file| incoming.receipt.manifest.pieces_of(*file));
         let deferred: Vec<Piece> = deferred.map(Piece).collect();
         let mut have = fetched.download.have().clone();
         for piece in &deferred {
@@ -233,10 +233,10 @@ impl Receiver {
         let partial = Arc::new(Partial {
             root: Arc::clone(&to.root),
             folder: fetched.work.clone(),
-            title: coming.title().clone(),
-            manifest: Arc::clone(&coming.receipt.manifest),
-            authors: coming.receipt.authors.clone(),
-            attributes: coming.receipt.attributes.clone(),
+            title: incoming.title().clone(),
+            manifest: Arc::clone(&incoming.receipt.manifest),
+            authors: incoming.receipt.authors.clone(),
+            attributes: incoming.receipt.attributes.clone(),
             in_place: fetched.unfetched.found.clone(),
             deferred,
             have: Mutex::new(have),
@@ -246,13 +246,13 @@ impl Receiver {
             fetched.download = self.exchange.fetch_pieces(job, fetched.download, &partial, liars).await?;
             // An offer that has joined the running job may be a repeat with other terms, options or modes.
             if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
-                && let (_, Some(attributes)) = self.fetch_metadata(job, &coming.receipt.manifest, &[pusher]).await?
+                && let (_, Some(attributes)) = self.fetch_metadata(job, &incoming.receipt.manifest, &[pusher]).await?
             {
-                coming.set_attributes(attributes);
-                coming.pushed_by = Some(pusher);
-                self.note_replaced(&mut coming, &to);
+                incoming.set_attributes(attributes);
+                incoming.pushed_by = Some(pusher);
+                self.note_replaced(&mut incoming, &to);
             }
-            self.commit(job, (coming, to), fetched, progress).await
+            self.commit(job, (incoming, to), fetched, progress).await
         };
         let result = result.await;
         self.packages.remove_partial(job.package);
@@ -260,23 +260,23 @@ impl Receiver {
     }
 
     /// Notes in an ordinary transfer which standing ones it comes after, so that the node does not fetch those again.
-    fn note_replaced(&self, coming: &mut Coming, to: &Destination) {
-        let options = coming.options();
-        if options.record.is_empty() && coming.attributes().was_pushed() {
+    fn note_replaced(&self, incoming: &mut Incoming, to: &Destination) {
+        let options = incoming.options();
+        if options.record.is_empty() && incoming.attributes().was_pushed() {
             let here = to.earlier.iter().chain(to.inner.values()).map(|received| received.options.version);
-            let version = here.fold(self.records.state().table.latest_version_of(coming.name()), u64::max);
-            coming.set_attributes(
-                coming.attributes().clone().with_options(TransferOptions { version, ..options.clone() }),
+            let version = here.fold(self.records.state().table.latest_version_of(incoming.name()), u64::max);
+            incoming.set_attributes(
+                incoming.attributes().clone().with_options(TransferOptions { version, ..options.clone() }),
             );
         }
     }
 
     /// Gets the manifest and the attributes of the job's transfer. Also returns the peers that have sent a wrong manifest.
-    async fn learn(
+    async fn fetch_details(
         self: &Arc<Self>,
         job: &Arc<Job>,
         paused: Option<&Paused>,
-    ) -> Result<(Coming, BTreeSet<PeerId>), LibraryError> {
+    ) -> Result<(Incoming, BTreeSet<PeerId>), LibraryError> {
         let local = self.packages.find_local(job.package).ok().map(|(_, _, local)| local);
         let here = local.as_ref().and_then(|local| local.receipt().cloned());
         let own = self.own_snapshot(job)?;
@@ -315,48 +315,48 @@ impl Receiver {
         let title = Title::new(&job.name, &sender.version());
         let title = Some(title.map_err(|error| LibraryError::BadPackage(error.to_string()))?);
         let receipt = Receipt { manifest, title, authors, attributes: None };
-        let mut coming = Coming { receipt, sender, pushed_by: job.pusher() };
-        coming.set_attributes(attributes);
-        Ok((coming, liars))
+        let mut incoming = Incoming { receipt, sender, pushed_by: job.pusher() };
+        incoming.set_attributes(attributes);
+        Ok((incoming, liars))
     }
 
     /// Chooses the next step. `is_resumed` says that a download of the transfer is under way at `to`.
     async fn next_step(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        (coming, to): (&Coming, &Destination),
+        (incoming, to): (&Incoming, &Destination),
         progress: &SharedProgress,
         is_resumed: bool,
     ) -> Result<(Work, Unfetched), LibraryError> {
         let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
-        let (coming, to) = (coming.clone(), to.clone());
+        let (incoming, to) = (incoming.clone(), to.clone());
         self.cx
             .blocking(move || {
-                let work = to.root.folder_for_title(&job.name, Some(&coming.sender));
+                let work = to.root.folder_for_title(&job.name, Some(&incoming.sender));
                 let library = &to.root.library;
                 let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
                 // Only a local request may override the space check. A sender repeats for other machines, and must not
                 // fill this disk by that.
-                let leeway = SpaceCheck {
+                let space_check = SpaceCheck {
                     paused_bytes,
                     is_resumed,
                     may_insist: job.pushed.is_none() && job.recorded.get().is_none(),
                 };
-                lock(&progress).next_step((&receiver.without_hidden_copies(coming, &to), &to), leeway, &job)
+                lock(&progress).next_step((&receiver.without_hidden_copies(incoming, &to), &to), space_check, &job)
             })
             .await
     }
 
-    /// Starts or resumes the download, and copies the pieces that exist locally. Completes `coming` by what an earlier
+    /// Starts or resumes the download, and copies the pieces that exist locally. Completes `incoming` by what an earlier
     /// attempt has saved.
     async fn open_for_received(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        coming: &mut Coming,
+        incoming: &mut Incoming,
         to: &Destination,
         unfetched: Unfetched,
     ) -> Result<Fetched, LibraryError> {
-        let (receiver, job, known, to) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let (receiver, job, known, to) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
         let open = move || {
             let root = &to.root;
             let (work, purpose) = root.reserve(Purpose {
@@ -385,15 +385,20 @@ impl Receiver {
             Ok((Fetched { download, work, unfetched }, purpose))
         };
         let (fetched, purpose) = self.cx.blocking(open).await?;
-        coming.receipt.authors = purpose.authors;
-        coming.pushed_by = purpose.pushed_by;
+        incoming.receipt.authors = purpose.authors;
+        incoming.pushed_by = purpose.pushed_by;
         Ok(fetched)
     }
 }
 
 /// Starts or resumes the download in the work folder `work`. Blocks.
-fn begin(coming: &Coming, to: &Destination, work: &str, unfetched: &Unfetched) -> Result<DiskDownload, LibraryError> {
-    let (root, manifest) = (&to.root, &coming.receipt.manifest);
+fn begin(
+    incoming: &Incoming,
+    to: &Destination,
+    work: &str,
+    unfetched: &Unfetched,
+) -> Result<DiskDownload, LibraryError> {
+    let (root, manifest) = (&to.root, &incoming.receipt.manifest);
     if root.library.paused(work)?.is_some_and(|paused| paused != manifest.encode()) {
         root.library.rebase(work, manifest)?;
     }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::Path};
 use banyan_library::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
 use banyan_system::platform::files::{free_bytes, identity};
 
-use super::{Coming, commit::plan, site::Destination};
+use super::{Incoming, commit::plan, site::Destination};
 use crate::library::{error::LibraryError, jobs::Job, receiver::room};
 
 /// The allocation unit of a disk, in bytes.
@@ -35,35 +35,35 @@ pub(crate) struct SpaceCheck {
 }
 
 impl Progress {
-    /// Chooses the work for `coming` at `to`, and the files that it leaves out. Fails if the transfer is refused, or cannot fit in any way. Blocks.
+    /// Chooses the work for `incoming` at `to`, and the files that it leaves out. Fails if the transfer is refused, or cannot fit in any way. Blocks.
     pub(super) fn next_step(
         &mut self,
-        (coming, to): (&Coming, &Destination),
-        leeway: SpaceCheck,
+        (incoming, to): (&Incoming, &Destination),
+        space_check: SpaceCheck,
         job: &Job,
     ) -> Result<(Work, Unfetched), LibraryError> {
         let mut unfetched =
-            to.root.library.files_at_hand(to.at(), &coming.receipt, &mut self.survey, &mut |_| job.keep_going())?;
-        to.check_users_folder(coming, &unfetched)?;
+            to.root.library.files_at_hand(to.at(), &incoming.receipt, &mut self.survey, &mut |_| job.keep_going())?;
+        to.check_users_folder(incoming, &unfetched)?;
         // A refusal costs no download.
-        let update = match coming.known_made(to) {
-            Some(made) if !to.is_new() => plan(coming, to, made, (&mut self.survey, None), job)?,
+        let update = match incoming.known_made(to) {
+            Some(made) if !to.is_new() => plan(incoming, to, made, (&mut self.survey, None), job)?,
             _ => None,
         };
-        let manifest = &coming.receipt.manifest;
+        let manifest = &incoming.receipt.manifest;
         let files = manifest.files().len() as u64;
         let margin = RECORDS_BYTES.0 + RECORDS_BYTES.1 * files + RECORDS_BYTES.2 * u64::from(manifest.piece_count());
-        let free = free_bytes(&to.root.path).unwrap_or(u64::MAX).saturating_add(leeway.paused_bytes);
+        let free = free_bytes(&to.root.path).unwrap_or(u64::MAX).saturating_add(space_check.paused_bytes);
         // The sender knows of the holes that are smaller than a piece too.
-        let whole_bytes = coming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
+        let whole_bytes = incoming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
         let slack = BLOCK_BYTES * files;
-        let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: leeway.is_resumed };
+        let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: space_check.is_resumed };
         // The pointer files are tiny, and come with the last instalment whatever the order of the others is.
         let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
             // Space that is freed on another disk is of no use to the download.
             let update = if is_on_disk_of(&to.root.path, &to.site.top) { update.as_ref() } else { None };
-            let mut demand = demand(coming, unfetched, update, &mut self.needed_bytes);
+            let mut demand = demand(incoming, unfetched, update, &mut self.needed_bytes);
             demand.needs.retain(|need| !pointers.contains(&need.file));
             demand
         });
@@ -71,7 +71,7 @@ impl Progress {
             unfetched.deferred.extend(pointers.into_iter().filter(|file| !unfetched.found.contains_key(file)));
         }
         if let Work::NoRoom(needed, free) = work {
-            room::refuse(&to.root, manifest.id(), (needed, free), leeway.may_insist)?;
+            room::refuse(&to.root, manifest.id(), (needed, free), space_check.may_insist)?;
             return Ok((Work::Fetch, unfetched));
         }
         Ok((work, unfetched))
@@ -80,15 +80,15 @@ impl Progress {
 
 /// The space needed by each of the sender's files that is to be downloaded, and the space that `update` frees.
 fn demand(
-    coming: &Coming,
+    incoming: &Incoming,
     unfetched: &Unfetched,
     update: Option<&Update>,
     needed_bytes: &mut BTreeMap<usize, u64>,
 ) -> Demand {
     let Gains { removed, replaced } = update.map(|it| it.gains(unfetched)).unwrap_or_default();
-    let manifest = &coming.receipt.manifest;
+    let manifest = &incoming.receipt.manifest;
     let mut needs = Vec::new();
-    for file in (0..manifest.files().len()).filter(|file| coming.is_from_source(*file)) {
+    for file in (0..manifest.files().len()).filter(|file| incoming.is_from_source(*file)) {
         if unfetched.found.contains_key(&file) || unfetched.deferred.contains(&file) {
             continue;
         }

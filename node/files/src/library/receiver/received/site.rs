@@ -13,7 +13,7 @@ use banyan_library::{
 };
 use banyan_system::platform::files::canonical;
 
-use super::{Coming, answers::author_of};
+use super::{Incoming, answers::author_of};
 use crate::library::{
     error::LibraryError,
     packages::{Root, folder_for},
@@ -44,65 +44,66 @@ impl Destination {
         self.earlier.is_none() && !self.is_occupied
     }
 
-    /// Whether the last transfer to this place had the same content as `coming`.
-    pub(super) fn has_had(&self, coming: &Coming) -> bool {
-        self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
+    /// Whether the last transfer to this place had the same content as `incoming`.
+    pub(super) fn has_had(&self, incoming: &Incoming) -> bool {
+        self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == incoming.receipt.manifest)
     }
 
-    /// The other sender, if any, who has last sent something that is here: the whole folder, or a part that `coming` affects.
-    pub(super) fn colleague(&self, coming: &Coming) -> Option<PeerId> {
-        let mut received_folders: Vec<&Arc<ReceivedFolder>> = self.earlier.iter().chain(self.parts(coming)).collect();
-        received_folders.retain(|received| sender_of(received).as_ref() != Some(&coming.sender));
+    /// The other sender, if any, who has last sent something that is here: the whole folder, or a part that `incoming` affects.
+    pub(super) fn other_sender(&self, incoming: &Incoming) -> Option<PeerId> {
+        let mut received_folders: Vec<&Arc<ReceivedFolder>> = self.earlier.iter().chain(self.parts(incoming)).collect();
+        received_folders.retain(|received| sender_of(received).as_ref() != Some(&incoming.sender));
         author_of(&received_folders.into_iter().max_by_key(|received| received.begun_ms)?.receipt)
     }
 
-    fn parts(&self, coming: &Coming) -> impl Iterator<Item = &Arc<ReceivedFolder>> {
+    fn parts(&self, incoming: &Incoming) -> impl Iterator<Item = &Arc<ReceivedFolder>> {
         let whole = (&self.site, self.earlier.as_deref());
         let parts = self.inner.iter().filter(move |(top, inner)| inner.is_part_of(whole, top));
-        parts.filter(|(top, part)| part.is_affected_by((&self.site, &coming.receipt), top)).map(|(_, part)| part)
+        parts.filter(|(top, part)| part.is_affected_by((&self.site, &incoming.receipt), top)).map(|(_, part)| part)
     }
 
-    /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
-    pub(super) fn choose(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        let to = match &coming.options().into {
-            _ if !coming.attributes().was_pushed() => Self::of_fetched(roots, coming)?,
-            Some(into) => Self::within(roots, into, coming)?,
-            None => Self::by_name(roots, coming)?,
+    /// Chooses among `roots`, which are not empty. Fails if the place is not open to `incoming`. Blocks.
+    pub(super) fn choose(roots: &[Arc<Root>], incoming: &Incoming) -> Result<Self, LibraryError> {
+        let to = match &incoming.options().into {
+            _ if !incoming.attributes().was_pushed() => Self::of_fetched(roots, incoming)?,
+            Some(into) => Self::within(roots, into, incoming)?,
+            None => Self::by_name(roots, incoming)?,
         };
         match &to.earlier {
-            Some(earlier) if coming.is_older_than(earlier) => Err(superseded(&to.root, earlier)),
+            Some(earlier) if incoming.is_older_than(earlier) => Err(superseded(&to.root, earlier)),
             _ => Ok(to),
         }
     }
 
-    /// This place as it is now: another transfer or a user may have changed it. `None` if `coming` now goes elsewhere. Blocks.
-    pub(super) fn chosen_again(&self, roots: &[Arc<Root>], coming: &Coming) -> Result<Option<Self>, LibraryError> {
-        let to = Self::choose(roots, coming)?;
+    /// This place as it is now: another transfer or a user may have changed it. `None` if `incoming` now goes elsewhere. Blocks.
+    pub(super) fn chosen_again(&self, roots: &[Arc<Root>], incoming: &Incoming) -> Result<Option<Self>, LibraryError> {
+        let to = Self::choose(roots, incoming)?;
         Ok((to.site == self.site && Arc::ptr_eq(&to.root, &self.root)).then_some(to))
     }
 
-    /// Fails if the place holds what was never sent, unless that is mostly the `unfetched` files of `coming`.
-    pub(super) fn check_users_folder(&self, coming: &Coming, unfetched: &Unfetched) -> Result<(), LibraryError> {
+    /// Fails if the place holds what was never sent, unless that is mostly the `unfetched` files of `incoming`.
+    pub(super) fn check_users_folder(&self, incoming: &Incoming, unfetched: &Unfetched) -> Result<(), LibraryError> {
         let is_users = self.earlier.is_none() && self.is_occupied;
-        if is_users && !coming.options().adopt && !unfetched.is_most_of(&coming.receipt.manifest) {
-            return Err(self.stranger(coming));
+        if is_users && !incoming.options().adopt && !unfetched.is_most_of(&incoming.receipt.manifest) {
+            return Err(self.unrelated_content(incoming));
         }
         Ok(())
     }
 
     /// Fails if one of the inner received folders at `tops` is unrelated content from another sender.
-    pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
+    pub(super) fn check_parts(&self, incoming: &Incoming, tops: &[String]) -> Result<(), LibraryError> {
         for top in tops {
             let part = &self.inner[top];
-            if coming.options().adopt
-                || coming.options().exact
+            if incoming.options().adopt
+                || incoming.options().exact
                 || part.is_part_of((&self.site, self.earlier.as_deref()), top)
             {
                 continue;
             }
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
-            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_similar(&site, &coming.receipt.manifest) {
-                return Err(Self { site, ..self.clone() }.stranger(coming));
+            if sender_of(part).as_ref() != Some(&incoming.sender) && !part.is_similar(&site, &incoming.receipt.manifest)
+            {
+                return Err(Self { site, ..self.clone() }.unrelated_content(incoming));
             }
         }
         Ok(())
@@ -110,40 +111,40 @@ impl Destination {
 
     /// The place of a transfer that this node's user has asked for: the received folder that holds it, or an older
     /// transfer of it, or else its name. A peer that passes it on can name a new folder only within a received folder.
-    fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        let into = coming.options().into.as_deref();
-        let in_place = held_for(roots, coming.name(), into);
+    fn of_fetched(roots: &[Arc<Root>], incoming: &Incoming) -> Result<Self, LibraryError> {
+        let into = incoming.options().into.as_deref();
+        let in_place = held_for(roots, incoming.name(), into);
         // The same content may lie in another place too.
-        if !coming.options().name.is_empty() {
+        if !incoming.options().name.is_empty() {
             match (&in_place, into) {
-                (Some((root, held)), _) if held.receipt.manifest != coming.receipt.manifest => {
-                    return Self::at_path(root, held.site.top.clone(), coming);
+                (Some((root, held)), _) if held.receipt.manifest != incoming.receipt.manifest => {
+                    return Self::at_path(root, held.site.top.clone(), incoming);
                 }
                 (None, Some(into)) if received_around(roots, into).is_some() => {
-                    return Self::within(roots, into, coming);
+                    return Self::within(roots, into, incoming);
                 }
                 _ => {}
             }
         }
         for root in roots {
             if let Some(held) =
-                root.all_received().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
+                root.all_received().into_iter().find(|it| it.receipt.manifest == incoming.receipt.manifest)
             {
-                return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), coming)? });
+                return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), incoming)? });
             }
         }
         match (in_place, into) {
-            (Some((root, held)), _) => Self::at_path(&root, held.site.top.clone(), coming),
-            (None, Some(into)) if received_around(roots, into).is_some() => Self::within(roots, into, coming),
-            (None, _) => Self::by_name(roots, coming),
+            (Some((root, held)), _) => Self::at_path(&root, held.site.top.clone(), incoming),
+            (None, Some(into)) if received_around(roots, into).is_some() => Self::within(roots, into, incoming),
+            (None, _) => Self::by_name(roots, incoming),
         }
     }
 
     /// The place of a transfer into the folder `into`.
-    fn within(roots: &[Arc<Root>], into: &str, coming: &Coming) -> Result<Self, LibraryError> {
+    fn within(roots: &[Arc<Root>], into: &str, incoming: &Incoming) -> Result<Self, LibraryError> {
         let (roots, above) = resolve(roots, into)?;
-        let top = path_of(&above, coming.name());
-        if !is_name(coming.name()) || !is_open_to_senders(&top) {
+        let top = path_of(&above, incoming.name());
+        if !is_name(incoming.name()) || !is_open_to_senders(&top) {
             return Err(LibraryError::NotOwned(format!(
                 "it reserves the name {top}, or its disk cannot store that name"
             )));
@@ -157,35 +158,35 @@ impl Destination {
                 root.path.join(&top).display()
             )));
         }
-        Self::at_path(root, top, coming)
+        Self::at_path(root, top, incoming)
     }
 
     /// The place of a transfer that names no folder.
-    fn by_name(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        let name = coming.name();
+    fn by_name(roots: &[Arc<Root>], incoming: &Incoming) -> Result<Self, LibraryError> {
+        let name = incoming.name();
         let name = if is_name(name) && is_open_to_senders(name) { name.to_owned() } else { folder_for(name) };
         let mut root = roots.iter().find(|root| root.sent_to(&name).is_some());
-        if root.is_none() && coming.options().adopt {
+        if root.is_none() && incoming.options().adopt {
             root = roots.iter().find(|root| root.path.join(&name).symlink_metadata().is_ok());
         }
-        let chosen = Self::at_path(root.or(roots.first()).ok_or(LibraryError::Unavailable)?, name.clone(), coming);
+        let chosen = Self::at_path(root.or(roots.first()).ok_or(LibraryError::Unavailable)?, name.clone(), incoming);
         if root.is_some() && chosen.is_ok() {
             return chosen;
         }
         // An earlier transfer may lie under another name: see `legacy`.
         for root in roots {
             let mut tops: Vec<String> = root.all_received().iter().map(|received| received.site.top.clone()).collect();
-            tops.push(root.folder_for_title(&coming.title().name, Some(&coming.sender)));
+            tops.push(root.folder_for_title(&incoming.title().name, Some(&incoming.sender)));
             tops.retain(|top| !top.contains('/') && *top != name);
-            if let Some(top) = tops.into_iter().find(|top| root.sent_to(top).is_some_and(|it| is_own(&it, coming))) {
-                return Self::at_path(root, top, coming);
+            if let Some(top) = tops.into_iter().find(|top| root.sent_to(top).is_some_and(|it| is_own(&it, incoming))) {
+                return Self::at_path(root, top, incoming);
             }
         }
         chosen
     }
 
     /// The place `top` in `root`. Fails if a package is there, or unrelated content of that name from another sender.
-    fn at_path(root: &Arc<Root>, top: String, coming: &Coming) -> Result<Self, LibraryError> {
+    fn at_path(root: &Arc<Root>, top: String, incoming: &Incoming) -> Result<Self, LibraryError> {
         let store = root.library.store();
         let earlier = root.sent_to(&top);
         let is_occupied = match store.metadata(&top)? {
@@ -193,16 +194,16 @@ impl Destination {
             None => false,
         };
         if earlier.is_none() && (root.is_package(&top) || root.is_reserved_for_package(&top)) {
-            let way_out = if coming.attributes().was_pushed() { "; use --as to choose another name" } else { "" };
+            let way_out = if incoming.attributes().was_pushed() { "; use --as to choose another name" } else { "" };
             return Err(LibraryError::NotOwned(format!("{} is a package{way_out}", root.path.join(top).display())));
         }
-        let mut inner = coming.attributes().source_in_package(coming.name());
+        let mut inner = incoming.attributes().source_in_package(incoming.name());
         // A single file has a folder of its own unless its sender names one. A nested folder stays so: see `legacy`.
-        let is_put_into = coming.options().into.is_some()
-            && (coming.attributes().was_pushed()
+        let is_put_into = incoming.options().into.is_some()
+            && (incoming.attributes().was_pushed()
                 || top.contains('/')
                 || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
-        let has_own_folder = coming.attributes().is_single_file() && !is_put_into;
+        let has_own_folder = incoming.attributes().is_single_file() && !is_put_into;
         if has_own_folder || earlier.as_ref().is_some_and(|earlier| earlier.is_nested_at(&inner)) {
             inner.clear();
         }
@@ -215,20 +216,20 @@ impl Destination {
         };
         if let Some(earlier) = &to.earlier
             && to.is_occupied
-            && !coming.options().adopt
-            && sender_of(earlier).as_ref() != Some(&coming.sender)
-            && !earlier.is_similar(&to.site, &coming.receipt.manifest)
+            && !incoming.options().adopt
+            && sender_of(earlier).as_ref() != Some(&incoming.sender)
+            && !earlier.is_similar(&to.site, &incoming.receipt.manifest)
         {
-            return Err(to.stranger(coming));
+            return Err(to.unrelated_content(incoming));
         }
         Ok(to)
     }
 
-    /// The error for a place that holds content unrelated to `coming`.
-    fn stranger(&self, coming: &Coming) -> LibraryError {
+    /// The error for a place that holds content unrelated to `incoming`.
+    fn unrelated_content(&self, incoming: &Incoming) -> LibraryError {
         let mut text =
             format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
-        if coming.attributes().was_pushed() {
+        if incoming.attributes().was_pushed() {
             text += "; use --as to choose another name, or --adopt to update this folder";
         }
         LibraryError::NotOwned(text)
@@ -277,10 +278,10 @@ pub(super) fn sender_of(received: &ReceivedFolder) -> Option<Sender> {
     Sender::of_package(received.receipt.title.as_ref()?, &received.receipt.manifest, &received.receipt.authors)
 }
 
-/// Whether `received` holds an earlier transfer of the same name from the same sender as `coming`.
-fn is_own(received: &ReceivedFolder, coming: &Coming) -> bool {
-    received.receipt.title.as_ref().is_some_and(|title| title.name == coming.title().name)
-        && sender_of(received).as_ref() == Some(&coming.sender)
+/// Whether `received` holds an earlier transfer of the same name from the same sender as `incoming`.
+fn is_own(received: &ReceivedFolder, incoming: &Incoming) -> bool {
+    received.receipt.title.as_ref().is_some_and(|title| title.name == incoming.title().name)
+        && sender_of(received).as_ref() == Some(&incoming.sender)
 }
 
 /// The roots that the folder `into` may lie in, and its path within them.

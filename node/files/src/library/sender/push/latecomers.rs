@@ -11,7 +11,7 @@ use crate::library::{error::LibraryError, sender::Transfer};
 
 impl Push {
     /// Writes the records for the nodes that lack `transfer`, which has ended with `result`. Returns the final result.
-    pub(super) async fn provide_for_latecomers(
+    pub(super) async fn record_for_late_receivers(
         &mut self,
         transfer: &Transfer,
         result: Result<(), LibraryError>,
@@ -29,7 +29,7 @@ impl Push {
             let text = "it is not a standing transfer, because no node has a copy to pass on";
             return Err(LibraryError::NotStanding(text.to_owned()));
         }
-        if holders.is_empty() || is_stopped || transfer.snapshot.heading.is_dry_run {
+        if holders.is_empty() || is_stopped || transfer.snapshot.transfer_name.is_dry_run {
             return result;
         }
         let Some(declaration) = &transfer.declaration else {

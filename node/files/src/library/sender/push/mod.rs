@@ -242,8 +242,8 @@ impl Push {
         for peer in wave {
             self.attach(peer, events);
         }
-        let mut look = interval(TICK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = interval(TICK_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.exempt_far().await;
         loop {
             tokio::select! {
@@ -256,7 +256,7 @@ impl Push {
                     }
                     self.offer_pieces();
                 }
-                _ = look.tick() => {
+                _ = tick.tick() => {
                     self.check_transfer()?;
                     self.follow_own_offer()?;
                     self.save_done().await;
@@ -313,13 +313,13 @@ impl Push {
         let Some(offers) = &self.offers else { return };
         let now = Instant::now();
         offers.send_modify(|offers| match event {
-            SourceEvent::Push(said) => {
-                if matches!(said, PushState::Refused(_) | PushState::Failed(_)) {
+            SourceEvent::Push(reported) => {
+                if matches!(reported, PushState::Refused(_) | PushState::Failed(_)) {
                     offers.handle_out(&peer);
                 } else if !offers.is_up(&peer) {
                     offers.handle_up(now, peer, PieceSet::empty(self.manifest.piece_count()));
                 }
-                self.targets.handle_state(peer, said);
+                self.targets.handle_state(peer, reported);
             }
             SourceEvent::Has(ranges) => {
                 if !offers.is_up(&peer) {
@@ -352,14 +352,14 @@ impl Push {
             .then(|| format!("pushed {name} {version} to {done} of {all}{lacking}"));
         let mut remarks: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (peer, target) in self.targets.iter() {
-            if let Some(said) = target.remark.as_deref().filter(|text| !text.is_empty()) {
+            if let Some(reported) = target.remark.as_deref().filter(|text| !text.is_empty()) {
                 let name = target.label.clone().unwrap_or_else(|| peer.to_string());
-                remarks.entry(said).or_default().push(name);
+                remarks.entry(reported).or_default().push(name);
             }
         }
-        let remarks = remarks.into_iter().map(|(said, mut names)| {
+        let remarks = remarks.into_iter().map(|(reported, mut names)| {
             sort::ascending(&mut names);
-            format!("{}: {said}", some_of(&names, NAMED_MAX, ", "))
+            format!("{}: {reported}", some_of(&names, NAMED_MAX, ", "))
         });
         let clauses: Vec<String> = pushed.into_iter().chain(remarks).chain(self.job.view().note).collect();
         if !clauses.is_empty() {

@@ -43,7 +43,7 @@ impl Sender {
         let mut push = Push::new(Arc::clone(&self), job, Arc::clone(&transfer.snapshot.manifest), targets);
         push.transfer = Some(Arc::clone(&transfer));
         let result = push.serve_all().await;
-        let mut result = push.provide_for_latecomers(&push.current(), result).await;
+        let mut result = push.record_for_late_receivers(&push.current(), result).await;
         if result.is_ok() && !push.left_out.is_empty() {
             let count = push.left_out.len();
             let files = if count == 1 { "1 path was".to_owned() } else { format!("{count} paths were") };
@@ -53,7 +53,7 @@ impl Sender {
             result = self.check_receivers().await;
         }
         if result != Err(LibraryError::Unavailable) {
-            push.note_colleagues().await;
+            push.note_other_senders().await;
             self.forget(transfer.saved.clone()).await;
         }
         lock(&self.transfers).running.remove(&push.manifest.id());
@@ -90,7 +90,7 @@ impl Push {
             let transfer = self.current();
             Rounds::new(transfer.audience.clone(), transfer.offered_until, transfer.is_relisted)
         };
-        if self.current().snapshot.is_stand_in {
+        if self.current().snapshot.is_placeholder {
             rounds.handle_stand_in();
         }
         let alarm = self.sender.cx.port.problems().alarm(OFFER_STALLED, &self.job.name);
@@ -231,7 +231,7 @@ impl Push {
     }
 
     /// Notes the other senders whose files this transfer replaces or removes. Its source may be the older one.
-    async fn note_colleagues(&self) {
+    async fn note_other_senders(&self) {
         let mut senders: BTreeSet<PeerId> = BTreeSet::new();
         for outcome in self.targets.values().filter_map(|target| target.outcome.as_ref()) {
             if outcome.changes.changed > 0 || outcome.changes.removed > 0 {

@@ -33,7 +33,7 @@ const NO_SOURCE: Kind = Kind::error("transfer_no_source").after(RESTART).remote(
 const REFUSED: Kind = Kind::warning("transfer_refused");
 
 /// The interval between checks for changes.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum and maximum delay before the same duty is worked on again. It also paces the repair of a file that a program
 /// keeps changing, which makes a backup copy each time.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
@@ -52,7 +52,7 @@ pub(crate) const REQUESTS_MAX: usize = 64;
 pub(crate) type ReportRequest = oneshot::Sender<Vec<(Duty, Report)>>;
 
 /// The task that carries out the duties.
-struct Keeper {
+struct Reconciler {
     receiver: Arc<Receiver>,
     /// This node's own names, and the revision of the peer table that they are from.
     names: (Names, Option<u64>),
@@ -80,7 +80,7 @@ struct Running {
     duty: Duty,
     /// Stops it.
     unwanted: CancellationToken,
-    /// Whether its job waited for a source at the last look.
+    /// Whether its job waited for a source at the last check.
     is_waiting: bool,
 }
 
@@ -94,11 +94,11 @@ impl Receiver {
     }
 
     /// Carries out the duties until the node stops, and answers `requests`.
-    pub(crate) async fn keep_duties(self: Arc<Self>, mut requests: mpsc::Receiver<ReportRequest>) {
+    pub(crate) async fn reconcile(self: Arc<Self>, mut requests: mpsc::Receiver<ReportRequest>) {
         let (ended, mut endings) = mpsc::channel(RUNNING_MAX);
         let mut records = self.records.subscribe();
         let (attempts, offered, sources_known_at) = Default::default();
-        let mut keeper = Keeper {
+        let mut reconciler = Reconciler {
             receiver: Arc::clone(&self),
             names: Default::default(),
             attempts,
@@ -110,31 +110,31 @@ impl Receiver {
         loop {
             let mut asked = Vec::new();
             tokio::select! {
-                Some((version, result)) = endings.recv() => keeper.on_ended(version, result),
+                Some((version, result)) = endings.recv() => reconciler.on_ended(version, result),
                 Some(request) = requests.recv() => asked.push(request),
                 Ok(()) = records.changed() => {}
-                () = sleep(LOOK_INTERVAL) => {
+                () = sleep(CHECK_INTERVAL) => {
                     let is_disk_same = seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &self.packages.inventory()));
-                    if !keeper.update_names().await && is_disk_same && is_at_rest {
+                    if !reconciler.update_names().await && is_disk_same && is_at_rest {
                         continue;
                     }
                 }
             }
             while let Ok((version, result)) = endings.try_recv() {
-                keeper.on_ended(version, result);
+                reconciler.on_ended(version, result);
             }
             asked.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             seen = Some(self.packages.inventory());
             let began = Instant::now();
-            let reports = keeper.look().await;
+            let reports = reconciler.reconcile_once().await;
             is_at_rest = reports.iter().all(|(_, report)| !is_open(report.state));
-            keeper.list_problems(&reports);
+            reconciler.list_problems(&reports);
             for request in asked {
                 // The caller may have given up.
                 let _ = request.send(reports.clone());
             }
             // A pass costs time for every duty, and each of many small transfers would trigger one.
-            sleep((began.elapsed() * 4).min(LOOK_INTERVAL)).await;
+            sleep((began.elapsed() * 4).min(CHECK_INTERVAL)).await;
         }
     }
 }
@@ -144,7 +144,7 @@ const fn is_open(state: DutyState) -> bool {
     matches!(state, DutyState::Working | DutyState::Waiting | DutyState::Failed)
 }
 
-impl Keeper {
+impl Reconciler {
     /// Reads this node's names, which its user may change at any time. Returns whether they have changed.
     async fn update_names(&mut self) -> bool {
         let Some(rows) = self.receiver.cx.port.rows(self.names.1).await else { return false };
@@ -175,7 +175,7 @@ impl Keeper {
     }
 
     /// Compares the duties with the disk, and starts and stops attempts accordingly.
-    async fn look(&mut self) -> Vec<(Duty, Report)> {
+    async fn reconcile_once(&mut self) -> Vec<(Duty, Report)> {
         self.update_names().await;
         self.take_records_from_received().await;
         let (receiver, state) = (Arc::clone(&self.receiver), self.receiver.records.state());
@@ -199,7 +199,7 @@ impl Keeper {
         let Ok(inspected) = self.receiver.cx.blocking(move || Ok(receiver.inspect(duties))).await else {
             return Vec::new();
         };
-        inspected.into_iter().map(|(duty, found)| (duty.clone(), self.pursue(duty, found))).collect()
+        inspected.into_iter().map(|(duty, found)| (duty.clone(), self.advance(duty, found))).collect()
     }
 
     /// Notes for which of the `duties` the catalogs have arrived. A record can be here before the catalog of its holder.
@@ -219,7 +219,7 @@ impl Keeper {
     }
 
     /// Starts an attempt at `duty` if one is needed and due. Returns the duty's progress.
-    fn pursue(&mut self, duty: Duty, found: Found) -> Report {
+    fn advance(&mut self, duty: Duty, found: Found) -> Report {
         let version = duty.record.version;
         let report = |state| Report::new(version, state);
         let no_source = match &found {

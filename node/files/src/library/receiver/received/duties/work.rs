@@ -85,9 +85,9 @@ impl Receiver {
         description.options.version = record.version;
         description.options.record = if record.standing().is_some() { record.bytes().to_vec() } else { Vec::new() };
 
-        let heading =
+        let transfer_name =
             TransferName { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
-        let subject = Subject::Transfer(heading);
+        let subject = Subject::Transfer(transfer_name);
         let job = if record.standing().is_some() {
             self.stop_waiting_download(&subject);
             self.jobs.begin(Kind::Update, description.package, subject, None)?
