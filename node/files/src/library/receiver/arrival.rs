@@ -1,6 +1,6 @@
 //! The on-arrival hook: runs a program of the user's, at least once, when something that was pushed or sent is in place.
 //!
-//! A pending run is called a *debt*. It is saved in the library before the commit, and removed when the program has
+//! A pending run is saved in the library before the commit, and removed when the program has
 //! succeeded. Until then the program runs again at each start of the node and each repeat of the transfer. A lock for
 //! each folder, its *turn*, serializes its commits and runs, so no update changes files under the program.
 //!
@@ -43,10 +43,10 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 const RUNS_DIR: &str = ".banyan/running";
 /// The interval between checks for the end of a run from before a restart.
 const RUN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The file in a library that lists its debts.
-const DEBTS: Record = Record { path: ".banyan/owed", bytes_max: 64 * 1024 * 1024 };
-/// Maximum number of debts of a library. Beyond it, nothing more arrives.
-const DEBTS_MAX: usize = 4096;
+/// The file in a library that lists its pending runs.
+const PENDING_RUNS: Record = Record { path: ".banyan/owed", bytes_max: 64 * 1024 * 1024 };
+/// Maximum number of pending runs of a library. Beyond it, nothing more arrives.
+const PENDING_RUNS_MAX: usize = 4096;
 
 /// A pending run of the program. It counts only while its package is in its folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -61,25 +61,25 @@ pub(crate) struct PendingRun {
 
 /// The locks of the folders that have a commit or a run, by their absolute paths.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
+pub(crate) struct FolderLocks(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
 
 impl PendingRun {
-    /// The debt for the package of `job`, which `sender` has pushed into `folder`.
+    /// The pending run for the package of `job`, which `sender` has pushed into `folder`.
     pub(crate) fn new(job: &Job, folder: &str, sender: PeerId) -> Self {
         Self { folder: folder.to_owned(), package: job.package, name: job.name.clone(), sender, label: String::new() }
     }
 }
 
-impl Turns {
+impl FolderLocks {
     async fn take(&self, folder: PathBuf) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = lock(&self.0);
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let turn = turns.get(&folder).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(folder, Arc::downgrade(&turn));
-            turn
+        let folder_lock = {
+            let mut folder_locks = lock(&self.0);
+            folder_locks.retain(|_, folder_lock| folder_lock.strong_count() > 0);
+            let folder_lock = folder_locks.get(&folder).and_then(Weak::upgrade).unwrap_or_default();
+            folder_locks.insert(folder, Arc::downgrade(&folder_lock));
+            folder_lock
         };
-        turn.lock_owned().await
+        folder_lock.lock_owned().await
     }
 }
 
@@ -89,23 +89,25 @@ impl Root {
     }
 
     /// Blocks.
-    fn debts(&self) -> Result<Vec<PendingRun>, LibraryError> {
-        DEBTS.load(&self.library, &self.path)
+    fn pending_runs(&self) -> Result<Vec<PendingRun>, LibraryError> {
+        PENDING_RUNS.load(&self.library, &self.path)
     }
 
-    /// Removes the debt for `package` in `folder`, if there is one. Blocks.
+    /// Removes the pending run for `package` in `folder`, if there is one. Blocks.
     pub(super) fn remove_pending_run(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
-        let _alone = lock(&self.debts_lock);
-        let (struck, left): (Vec<PendingRun>, Vec<PendingRun>) =
-            self.debts()?.into_iter().partition(|debt| debt.folder == folder && debt.package == package);
-        if struck.is_empty() { Ok(()) } else { DEBTS.save(&self.library, &left) }
+        let _alone = lock(&self.pending_runs_lock);
+        let (removed, left): (Vec<PendingRun>, Vec<PendingRun>) = self
+            .pending_runs()?
+            .into_iter()
+            .partition(|pending| pending.folder == folder && pending.package == package);
+        if removed.is_empty() { Ok(()) } else { PENDING_RUNS.save(&self.library, &left) }
     }
 }
 
 impl Receiver {
     /// Waits until no commit and no program works on `folder`.
-    async fn turn(&self, root: &Root, folder: &str) -> OwnedMutexGuard<()> {
-        let turn = self.turns.take(root.path.join(folder)).await;
+    async fn lock_folder(&self, root: &Root, folder: &str) -> OwnedMutexGuard<()> {
+        let folder_lock = self.folder_locks.take(root.path.join(folder)).await;
         while self.on_arrival.is_some() {
             let file = root.run_file(folder);
             if !self.cx.spawn_blocking(move || is_running(&file)).await.unwrap_or(false) {
@@ -113,55 +115,55 @@ impl Receiver {
             }
             sleep(RUN_CHECK_INTERVAL).await;
         }
-        turn
+        folder_lock
     }
 
-    /// Waits for the turn of `folder`, unless the job is cancelled.
-    pub(super) async fn turn_for(
+    /// Locks `folder`, unless the job is cancelled first.
+    pub(super) async fn lock_folder_for(
         &self,
         job: &Job,
         (root, folder): (&Root, &str),
     ) -> Result<OwnedMutexGuard<()>, LibraryError> {
         tokio::select! {
             biased;
-            turn = self.turn(root, folder) => Ok(turn),
+            folder_lock = self.lock_folder(root, folder) => Ok(folder_lock),
             error = job.interrupted() => Err(error),
         }
     }
 
     /// The folders of `root` for which the program has yet to succeed, each with its package. Blocks.
-    pub(super) fn owed_in(&self, root: &Root) -> Vec<(String, PackageId)> {
-        let debts = self.on_arrival.as_ref().and_then(|_| root.debts().ok()).unwrap_or_default();
-        debts.into_iter().map(|debt| (debt.folder, debt.package)).collect()
+    pub(super) fn pending_runs_in(&self, root: &Root) -> Vec<(String, PackageId)> {
+        let pending_runs = self.on_arrival.as_ref().and_then(|_| root.pending_runs().ok()).unwrap_or_default();
+        pending_runs.into_iter().map(|pending| (pending.folder, pending.package)).collect()
     }
 
-    /// Records `debt` durably, if the node has a program. The debt for what is in the folder now stays, in case the
+    /// Records `pending` durably, if the node has a program. The pending run for what is in the folder now stays, in case the
     /// commit fails. Blocks.
-    pub(super) fn owe(&self, root: &Root, mut debt: PendingRun) -> Result<(), LibraryError> {
+    pub(super) fn add_pending_run(&self, root: &Root, mut pending: PendingRun) -> Result<(), LibraryError> {
         if self.on_arrival.is_none() {
             return Ok(());
         }
-        debt.label = self.packages.label(&debt.sender).unwrap_or_default();
-        let _alone = lock(&root.debts_lock);
-        let mut debts = root.debts()?;
-        let in_place = root.package_in(&debt.folder).filter(|package| *package != debt.package);
-        debts.retain(|other| other.folder != debt.folder || Some(other.package) == in_place);
-        if debts.len() >= DEBTS_MAX {
+        pending.label = self.packages.label(&pending.sender).unwrap_or_default();
+        let _alone = lock(&root.pending_runs_lock);
+        let mut pending_runs = root.pending_runs()?;
+        let in_place = root.package_in(&pending.folder).filter(|package| *package != pending.package);
+        pending_runs.retain(|other| other.folder != pending.folder || Some(other.package) == in_place);
+        if pending_runs.len() >= PENDING_RUNS_MAX {
             return Err(LibraryError::Busy(format!(
-                "its --library-on-arrival program has failed for {DEBTS_MAX} folders"
+                "its --library-on-arrival program has failed for {PENDING_RUNS_MAX} folders"
             )));
         }
-        debts.push(debt);
-        DEBTS.save(&root.library, &debts)
+        pending_runs.push(pending);
+        PENDING_RUNS.save(&root.library, &pending_runs)
     }
 
     /// Runs the program if a run is pending for the job's package in `folder`, and waits for it unless the job is
     /// cancelled. Fails if the program does, although the package stays in place.
-    pub(super) async fn pay_for(
+    pub(super) async fn run_program_for(
         self: &Arc<Self>,
         job: &Job,
         (root, folder): (&Arc<Root>, &str),
-        turn: OwnedMutexGuard<()>,
+        folder_lock: OwnedMutexGuard<()>,
     ) -> Result<(), LibraryError> {
         if self.on_arrival.is_none() {
             return Ok(());
@@ -171,10 +173,10 @@ impl Receiver {
         let (tell, told) = oneshot::channel();
         let file = job.delivered.get().cloned();
         self.cx.spawn(async move {
-            let paid = receiver.pay(root, folder, file).await;
-            drop(turn);
+            let result = receiver.run_program(root, folder, file).await;
+            drop(folder_lock);
             // The job may have been cancelled.
-            let _ = tell.send(paid);
+            let _ = tell.send(result);
         });
         let reason = match job.cancelled.run_until_cancelled(told).await {
             Some(Ok(Ok(()))) => return Ok(()),
@@ -189,26 +191,28 @@ impl Receiver {
     }
 
     /// Runs the program for the runs that were pending when `root` was opened.
-    pub(super) async fn pay_old_debts(self: Arc<Self>, root: Arc<Root>) {
+    pub(super) async fn resume_pending_runs(self: Arc<Self>, root: Arc<Root>) {
         if self.on_arrival.is_none() || root.is_read_only() {
             return;
         }
         let reading = Arc::clone(&root);
-        for PendingRun { folder, package, .. } in self.cx.blocking(move || reading.debts()).await.unwrap_or_default() {
-            let Some(_turn) = self.cx.stop.run_until_cancelled(self.turn(&root, &folder)).await else {
+        for PendingRun { folder, package, .. } in
+            self.cx.blocking(move || reading.pending_runs()).await.unwrap_or_default()
+        {
+            let Some(_folder_lock) = self.cx.stop.run_until_cancelled(self.lock_folder(&root, &folder)).await else {
                 return;
             };
             let (receiver, at, top) = (Arc::clone(&self), Arc::clone(&root), folder.clone());
             let prepare = move || {
                 if at.package_in(&top) != Some(package) {
-                    // Its commit has not happened. A download that resumes records the debt again.
+                    // Its commit has not happened. A download that resumes records the pending run again.
                     return at.remove_pending_run(&top, package).map(|()| None);
                 }
                 receiver.make_up_delivery((&at, &top), &|| !receiver.cx.stop.is_cancelled()).map(Some)
             };
             match self.cx.blocking(prepare).await {
                 // A failure is logged.
-                Ok(Some(file)) => drop(self.pay(Arc::clone(&root), folder, file).await),
+                Ok(Some(file)) => drop(self.run_program(Arc::clone(&root), folder, file).await),
                 Ok(None) => {}
                 Err(error) => logging::warn!(folder, %error, "cannot run the --library-on-arrival program"),
             }
@@ -216,29 +220,32 @@ impl Receiver {
     }
 
     /// Runs the program if a run is pending for what is in `folder`, which has `file` in the inbox. The error says how it failed.
-    async fn pay(&self, root: Arc<Root>, folder: String, file: Option<PathBuf>) -> Result<(), String> {
+    async fn run_program(&self, root: Arc<Root>, folder: String, file: Option<PathBuf>) -> Result<(), String> {
         let Some(program) = &self.on_arrival else { return Ok(()) };
         let at = Arc::clone(&root);
         let find = move || {
             let package = at.package_in(&folder);
-            Ok(at.debts()?.into_iter().find(|debt| debt.folder == folder && Some(debt.package) == package))
+            Ok(at
+                .pending_runs()?
+                .into_iter()
+                .find(|pending| pending.folder == folder && Some(pending.package) == package))
         };
-        let Some(debt) = self.cx.blocking(find).await.map_err(|error| format!("was not started: {error}"))? else {
+        let Some(pending) = self.cx.blocking(find).await.map_err(|error| format!("was not started: {error}"))? else {
             return Ok(());
         };
-        let mut argument = root.path.join(&debt.folder);
+        let mut argument = root.path.join(&pending.folder);
         let mut file = file.unwrap_or_default();
         if argument.is_file() {
             file.clone_from(&argument);
             argument.pop();
         }
         let variables = [
-            ("BANYAN_NAME", debt.name.clone()),
+            ("BANYAN_NAME", pending.name.clone()),
             ("BANYAN_FILE", file.display().to_string()),
-            ("BANYAN_SENDER", debt.sender.to_string()),
-            ("BANYAN_SENDER_LABEL", debt.label.clone()),
+            ("BANYAN_SENDER", pending.sender.to_string()),
+            ("BANYAN_SENDER_LABEL", pending.label.clone()),
         ];
-        let run_file = root.run_file(&debt.folder);
+        let run_file = root.run_file(&pending.folder);
         let new_file = run_file.clone();
         // A full disk must not keep the program from running, since the program may be what frees space.
         let input = match self.cx.spawn_blocking(move || begin_run(&new_file)).await {
@@ -247,17 +254,17 @@ impl Receiver {
         };
         let ran = match self.cx.stop.run_until_cancelled(run(program, &argument, variables, input)).await {
             Some(ran) => {
-                // The services that the program has started keep the lock, and must not hold up the next turn.
+                // The services that the program has started keep the lock, and must not hold up the next commit.
                 let _ = self.cx.spawn_blocking(move || fs::remove_file(run_file)).await;
                 ran
             }
             None => Err("was stopped with the node".to_owned()),
         };
         if let Err(reason) = ran {
-            logging::warn!(name = debt.name, program = %program.display(), reason, "the --library-on-arrival program has failed");
+            logging::warn!(name = pending.name, program = %program.display(), reason, "the --library-on-arrival program has failed");
             return Err(reason);
         }
-        if let Err(error) = self.cx.blocking(move || root.remove_pending_run(&debt.folder, debt.package)).await {
+        if let Err(error) = self.cx.blocking(move || root.remove_pending_run(&pending.folder, pending.package)).await {
             logging::warn!(%error, "the --library-on-arrival program will run again");
         }
         Ok(())

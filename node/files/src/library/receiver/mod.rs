@@ -25,7 +25,7 @@ use banyan_proto::views::library::JobView;
 use tokio::sync::mpsc;
 
 pub use self::operations::RemoveRecording;
-use self::{arrival::Turns, inbox::Inbox, operations::Recorder, received::duties::ReportRequest};
+use self::{arrival::FolderLocks, inbox::Inbox, operations::Recorder, received::duties::ReportRequest};
 pub(crate) use self::{pushed::IncomingPush, received::duties::REQUESTS_MAX};
 use super::{
     context::Context,
@@ -49,7 +49,7 @@ pub(crate) struct Receiver {
     accept: Accept,
     /// The program to run when something that was pushed is in place.
     on_arrival: Option<PathBuf>,
-    turns: Turns,
+    folder_locks: FolderLocks,
     pub(super) recorder: Recorder,
     inbox: Option<Inbox>,
 }
@@ -61,8 +61,20 @@ impl Receiver {
         (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
         report_requests: mpsc::Sender<ReportRequest>,
     ) -> Self {
-        let (turns, recorder, inbox) = (Turns::default(), Recorder::default(), inbox.map(Inbox::new));
-        Self { cx, jobs, packages, exchange, records, report_requests, accept, on_arrival, turns, recorder, inbox }
+        let (folder_locks, recorder, inbox) = (FolderLocks::default(), Recorder::default(), inbox.map(Inbox::new));
+        Self {
+            cx,
+            jobs,
+            packages,
+            exchange,
+            records,
+            report_requests,
+            accept,
+            on_arrival,
+            folder_locks,
+            recorder,
+            inbox,
+        }
     }
 
     /// Whether `peer` may push to this node.

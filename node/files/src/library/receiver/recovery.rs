@@ -22,7 +22,7 @@ impl Receiver {
         while let Some(Some(OpenedRoot { root, downloads, resumed })) =
             self.cx.stop.run_until_cancelled(opened.recv()).await
         {
-            self.cx.spawn(Arc::clone(&self).pay_old_debts(Arc::clone(&root)));
+            self.cx.spawn(Arc::clone(&self).resume_pending_runs(Arc::clone(&root)));
             for (folder, package) in downloads {
                 self.resume(&root, folder, package).await;
             }

@@ -104,7 +104,7 @@ pub(crate) struct Root {
     /// Held while the record of downloads or of removals is rewritten.
     purposes_lock: Mutex<()>,
     /// Held while the list of pending on-arrival runs is rewritten.
-    pub(crate) debts_lock: Mutex<()>,
+    pub(crate) pending_runs_lock: Mutex<()>,
     /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
     pub(super) scanning: AtomicBool,
     /// The package that was last refused as too large for the disk.
@@ -161,7 +161,7 @@ impl Root {
             change_signal: Notify::new(),
             sources: Mutex::new(sources),
             purposes_lock: Mutex::default(),
-            debts_lock: Mutex::default(),
+            pending_runs_lock: Mutex::default(),
             scanning: AtomicBool::new(true),
             too_large: Mutex::default(),
             operations: AtomicUsize::new(0),

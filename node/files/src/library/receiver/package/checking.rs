@@ -66,8 +66,8 @@ impl Receiver {
                 let state = if install_now { "installed" } else { "here" };
                 job.note([format!("{title} is {state} already")].into_iter().chain(edited));
                 if job.pushed.is_some() {
-                    let turn = self.turn_for(job, (&root, &folder)).await?;
-                    self.pay_for(job, (&root, &folder), turn).await?;
+                    let folder_lock = self.lock_folder_for(job, (&root, &folder)).await?;
+                    self.run_program_for(job, (&root, &folder), folder_lock).await?;
                 }
                 Ok(())
             }

@@ -95,11 +95,11 @@ impl Receiver {
             self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
         job.note_holders(had_by);
         let Some((opened, attributes)) = opened else {
-            let turn = self.turn_for(job, (&root, &folder)).await?;
+            let folder_lock = self.lock_folder_for(job, (&root, &folder)).await?;
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.packages.refresh();
             result?;
-            return self.pay_for(job, (&root, &folder), turn).await;
+            return self.run_program_for(job, (&root, &folder), folder_lock).await;
         };
         if needs_holder && !opened.have().is_full() && self.exchange.holders(job).is_empty() {
             drop(opened);
@@ -123,20 +123,20 @@ impl Receiver {
         let result = async {
             let download = self.exchange.fetch_pieces(job, opened, &partial, liars).await?;
             self.wait_for_pusher(job).await?;
-            let turn = self.turn_for(job, (&root, &folder)).await?;
+            let folder_lock = self.lock_folder_for(job, (&root, &folder)).await?;
             if let Some(pusher) = job.pusher().or(pushed_by) {
-                let (receiver, root, debt) =
+                let (receiver, root, pending) =
                     (Arc::clone(self), Arc::clone(&root), PendingRun::new(job, &folder, pusher));
-                self.cx.blocking(move || receiver.owe(&root, debt)).await?;
+                self.cx.blocking(move || receiver.add_pending_run(&root, pending)).await?;
             }
-            self.put_in_place(job, &root, &folder, Some(download), authors, install).await.map(|()| turn)
+            self.put_in_place(job, &root, &folder, Some(download), authors, install).await.map(|()| folder_lock)
         };
         let result = result.await;
         self.packages.remove_partial(job.package);
         if job.cancelled.is_cancelled() && result.is_err() {
             self.abandon(&root, folder.clone()).await?;
         }
-        self.pay_for(job, (&root, &folder), result?).await
+        self.run_program_for(job, (&root, &folder), result?).await
     }
 
     /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.

@@ -103,7 +103,7 @@ impl Receiver {
             return Ok(false);
         }
         let Some(made) = incoming.known_made(to) else { return Ok(false) };
-        let turn = self.turn_for(job, (&to.root, &to.site.top)).await?;
+        let folder_lock = self.lock_folder_for(job, (&to.root, &to.site.top)).await?;
         let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
         let touch_up = move |root: &Root| {
             // Another transfer may have been committed meanwhile.
@@ -113,7 +113,7 @@ impl Receiver {
             let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
             let is_change = update.changes().is_any();
             if is_change {
-                receiver.owe_for(&running, &known, &at)?;
+                receiver.add_pending_run_for(&running, &known, &at)?;
             }
             root.forget_received_in(update.record(), update.overlaps())?;
             remark_on(&running, &update);
@@ -131,7 +131,7 @@ impl Receiver {
         let bytes = incoming.receipt.manifest.bytes();
         job.set_bytes(bytes, bytes);
         job.note([format!("{} {} is here already", job.name, job.version)]);
-        self.conclude(job, (incoming, to), committed, turn).await.map(|()| true)
+        self.conclude(job, (incoming, to), committed, folder_lock).await.map(|()| true)
     }
 
     /// Carries out the removals of the transfer ahead of its download, which leaves out the `unfetched` files.
@@ -142,7 +142,7 @@ impl Receiver {
         unfetched: Unfetched,
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
-        let _turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
+        let _folder_lock = self.lock_folder_for(job, (&planned.root, &planned.site.top)).await?;
         let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
         let clear = move |root: &Root| {
@@ -168,7 +168,7 @@ impl Receiver {
         fetched: Fetched,
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
-        let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
+        let folder_lock = self.lock_folder_for(job, (&planned.root, &planned.site.top)).await?;
         job.set_running(Phase::Committing);
         let (receiver, running, known, so_far) =
             (Arc::clone(self), Arc::clone(job), incoming.clone(), Arc::clone(progress));
@@ -182,7 +182,7 @@ impl Receiver {
         let effects = lock(progress).reception.take_effects();
         let Changes { added, changed, removed, .. } = effects.changes;
         job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
-        self.conclude(job, (&incoming, &to), effects, turn).await.map(|()| Sequel::Done)
+        self.conclude(job, (&incoming, &to), effects, folder_lock).await.map(|()| Sequel::Done)
     }
 
     /// The part of [`Self::commit`] during which nothing else changes the root. Blocks.
@@ -212,7 +212,7 @@ impl Receiver {
         let is_last = progress.reception.is_last(&unfetched);
         if is_last {
             if update.changes().is_any() || progress.reception.has_begun() || !to.has_had(&incoming) {
-                self.owe_for(job, &incoming, &to)?;
+                self.add_pending_run_for(job, &incoming, &to)?;
             }
             remark_on(job, &update);
         }
@@ -242,12 +242,12 @@ impl Receiver {
     }
 
     /// Records a pending run of the on-arrival program for `incoming`, if that was pushed or is caught up with. Blocks.
-    fn owe_for(&self, job: &Job, incoming: &Incoming, to: &Destination) -> Result<(), LibraryError> {
+    fn add_pending_run_for(&self, job: &Job, incoming: &Incoming, to: &Destination) -> Result<(), LibraryError> {
         // A job that has resumed after a restart has only the options that were saved.
         let is_missed = job.options.get().is_some() || (!incoming.options().name.is_empty() && !to.has_had(incoming));
         let missed = if is_missed { author_of(&incoming.receipt) } else { None };
         match incoming.pushed_by.or(missed) {
-            Some(sender) => self.owe(&to.root, PendingRun::new(job, &to.site.top, sender)),
+            Some(sender) => self.add_pending_run(&to.root, PendingRun::new(job, &to.site.top, sender)),
             None => Ok(()),
         }
     }
@@ -258,7 +258,7 @@ impl Receiver {
         job: &Arc<Job>,
         (incoming, to): (&Incoming, &Destination),
         effects: Effects,
-        turn: OwnedMutexGuard<()>,
+        folder_lock: OwnedMutexGuard<()>,
     ) -> Result<(), LibraryError> {
         let (shortfall, stayed) = (effects.shortfall("has arrived"), effects.remark_on_stayed());
         let Effects { changes, set_aside, postpones_removals, .. } = effects;
@@ -276,9 +276,12 @@ impl Receiver {
                 return Err(failure(&running, text, postpones_removals));
             }
             let keep_going = || running.keep_going();
-            let owe = || receiver.owe_for(&running, &incoming, &at);
-            let delivered =
-                receiver.deliver((&at.root, &at.site.top), incoming.options().overwrite, (&owe, &keep_going))?;
+            let add_pending_run = || receiver.add_pending_run_for(&running, &incoming, &at);
+            let delivered = receiver.deliver(
+                (&at.root, &at.site.top),
+                incoming.options().overwrite,
+                (&add_pending_run, &keep_going),
+            )?;
             let Some(delivered) = delivered else { return Ok(false) };
             delivered.tell(&running, "is now");
             running.delivered.get_or_init(|| delivered.place);
@@ -288,7 +291,7 @@ impl Receiver {
             let top = to.site.top.clone();
             to.root.operate(&self.cx, move |root| note_link_in_inbox(root, &top)).await;
         }
-        self.pay_for(job, (&to.root, &to.site.top), turn).await
+        self.run_program_for(job, (&to.root, &to.site.top), folder_lock).await
     }
 }
 

@@ -38,7 +38,8 @@ impl Receiver {
     /// Blocks.
     pub(super) fn inspect(&self, duties: Vec<Duty>) -> Vec<(Duty, Found)> {
         let roots = self.packages.writable_roots();
-        let owed: BTreeSet<(String, PackageId)> = roots.iter().flatten().flat_map(|root| self.owed_in(root)).collect();
+        let pending_runs: BTreeSet<(String, PackageId)> =
+            roots.iter().flatten().flat_map(|root| self.pending_runs_in(root)).collect();
         let sent: BTreeMap<PackageId, Local> =
             self.sent_here().into_iter().map(|local| (local.package(), local)).collect();
         let inspect = |Duty { record, task }: &Duty| match (task, record.standing(), &roots) {
@@ -49,7 +50,7 @@ impl Receiver {
             (Task::Delete, ..) if !self.packages.has_folders() => Found::Settled(DutyState::Done, None),
             (_, _, Err(error)) if *task != Task::Refuse || !self.packages.has_folders() => unusable(error),
             (Task::Hold, Some(standing), Ok(roots)) => {
-                inspect_standing(roots, (record, standing), sent.get(&standing.package), &owed)
+                inspect_standing(roots, (record, standing), sent.get(&standing.package), &pending_runs)
             }
             (Task::Delete, _, Ok(roots)) => inspect_withdrawal(roots, record),
             (Task::CatchUp, ..) => Found::Lacking { is_known: false, damage: None },
@@ -64,7 +65,7 @@ fn inspect_standing(
     roots: &[Arc<Root>],
     (record, StandingTransfer { location, package, .. }): (&SignedRecord, &StandingTransfer),
     copy: Option<&Local>,
-    owed: &BTreeSet<(String, PackageId)>,
+    pending_runs: &BTreeSet<(String, PackageId)>,
 ) -> Found {
     let lacking = |damage| Found::Lacking { is_known: copy.is_some(), damage };
     let held = held_for(roots, &location.name, location.into.as_deref()).or_else(|| {
@@ -94,7 +95,7 @@ fn inspect_standing(
         // The folder has not been scanned yet.
         return Found::Settled(DutyState::Working, None);
     }
-    if damage.is_some() || owed.contains(&(received.site.top.clone(), *package)) {
+    if damage.is_some() || pending_runs.contains(&(received.site.top.clone(), *package)) {
         return lacking(damage);
     }
     Found::Settled(DutyState::Done, None)

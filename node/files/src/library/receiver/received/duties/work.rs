@@ -160,7 +160,7 @@ impl Receiver {
         self.stop_waiting_download(&subject);
         let job = self.jobs.begin(Kind::Remove, received.receipt.manifest.id(), subject, None)?;
         let delete = async {
-            let _turn = self.turn_for(&job, (&root, &received.site.top)).await?;
+            let _folder_lock = self.lock_folder_for(&job, (&root, &received.site.top)).await?;
             let (receiver, job) = (Arc::clone(self), Arc::clone(&job));
             // Another transfer may have been committed meanwhile.
             let delete = move |_: &_| match withdrawn_received(&roots, &withdrawal) {
