@@ -106,8 +106,8 @@ impl Held {
     /// Whether any node may need the package: it was sent to all, is a standing transfer, or the user shares it.
     pub(crate) fn is_for_all(&self) -> bool {
         let attributes = match self {
-            Self::Complete { local: Local { content: Content::Made(..), .. }, .. } => return true,
-            Self::Complete { local: Local { content: Content::Sent(received, _), .. }, .. }
+            Self::Complete { local: Local { content: Content::Authored(..), .. }, .. } => return true,
+            Self::Complete { local: Local { content: Content::Received(received, _), .. }, .. }
                 if !received.options.record.is_empty() =>
             {
                 return true;
@@ -159,13 +159,13 @@ impl Held {
         let (entry, store) = (self.manifest().files().get(file)?, root.library.store());
         let opened = match self {
             // The user may have modified the file since the last scan.
-            Self::Complete { folder, local: Local { content: Content::Copy(_, audit), .. }, .. } => {
+            Self::Complete { folder, local: Local { content: Content::Fetched(_, audit), .. }, .. } => {
                 let path = path_of(folder, entry.path.as_str());
                 let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
                 (found.size == entry.size && audit.modified_ns.get(file) == Some(&modified_ns(&found)))
                     .then_some(opened)
             }
-            Self::Complete { local: Local { content: Content::Sent(received, _), .. }, .. } => {
+            Self::Complete { local: Local { content: Content::Received(received, _), .. }, .. } => {
                 if let Some(bytes) = received.made(entry) {
                     return Some(Opened::InMemory(Bytes::copy_from_slice(bytes)));
                 }
@@ -174,7 +174,7 @@ impl Held {
                 received.is_unchanged(file, &found).then_some(opened)
             }
             Self::Complete { root, folder, local, .. } => {
-                if let Content::Made(_, _, rewritten) = &local.content
+                if let Content::Authored(_, _, rewritten) = &local.content
                     && let Some(bytes) = rewritten.read(file)
                 {
                     return Some(Opened::InMemory(bytes.into()));

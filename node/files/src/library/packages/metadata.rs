@@ -26,7 +26,7 @@ impl Packages {
     /// The response to a request for the authors of `package`; `None` if this node does not offer it.
     pub(crate) fn authors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         let authors = match self.held(package)? {
-            Held::Complete { root, local, .. } if matches!(local.content, Content::Made(..)) => {
+            Held::Complete { root, local, .. } if matches!(local.content, Content::Authored(..)) => {
                 vec![Author::new(self.cx.me, root.library.id())]
             }
             Held::Complete { local, .. } => local.authors().to_vec(),
@@ -42,7 +42,7 @@ impl Packages {
         let held = self.snapshot(package).map(Held::Sent).or_else(|| self.held(package))?;
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {
-                Content::Made(manifest, known, _) => {
+                Content::Authored(manifest, known, _) => {
                     let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
                     known.get_or_init(read).clone()
                 }

@@ -6,11 +6,11 @@
 mod folders;
 mod held;
 mod inventory;
+mod list_file;
 mod lookup;
 mod metadata;
 mod peers;
 mod placing;
-mod record;
 mod root;
 mod selector;
 mod snapshot;
@@ -34,14 +34,14 @@ pub(crate) use self::{
     folders::OpenedRoot,
     held::{Held, Opened, Partial},
     inventory::Inventory,
+    list_file::ListFile,
     lookup::{Found, short_id},
     metadata::anchored,
     peers::PeerCatalogs,
     placing::Paused,
-    record::Record,
     root::{
-        Content, Local, Purpose, Root, differences, folder_for, is_named_after, list_paths, now_ms, now_ns, now_s,
-        unpacker,
+        Content, DownloadParams, Local, Root, differences, folder_for, is_named_after, list_paths, now_ms, now_ns,
+        now_s, unpacker,
     },
     selector::compare_versions,
     snapshot::{Files, SendSettings, SentHashes, Snapshot, hop_on_disk},

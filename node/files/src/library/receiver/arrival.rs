@@ -34,7 +34,7 @@ use super::Receiver;
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
-    packages::{Record, Root},
+    packages::{ListFile, Root},
 };
 
 /// A program that has not ended after this time is killed.
@@ -44,7 +44,7 @@ const RUNS_DIR: &str = ".banyan/running";
 /// The interval between checks for the end of a run from before a restart.
 const RUN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The file in a library that lists its pending runs.
-const PENDING_RUNS: Record = Record { path: ".banyan/owed", bytes_max: 64 * 1024 * 1024 };
+const PENDING_RUNS: ListFile = ListFile { path: ".banyan/owed", bytes_max: 64 * 1024 * 1024 };
 /// Maximum number of pending runs of a library. Beyond it, nothing more arrives.
 const PENDING_RUNS_MAX: usize = 4096;
 

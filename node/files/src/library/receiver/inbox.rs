@@ -31,11 +31,11 @@ use super::Receiver;
 use crate::library::{
     error::LibraryError,
     jobs::Job,
-    packages::{Opened, Record, Root},
+    packages::{ListFile, Opened, Root},
 };
 
 /// The file in a library that lists what it has put into an inbox.
-const DELIVERIES: Record = Record { path: ".banyan/delivered", bytes_max: 32 * 1024 * 1024 };
+const DELIVERIES: ListFile = ListFile { path: ".banyan/delivered", bytes_max: 32 * 1024 * 1024 };
 /// Maximum number of deliveries in it. The file of one that is forgotten counts as the user's.
 const DELIVERIES_MAX: usize = 4096;
 /// The name of a file in the inbox until it is complete.

@@ -10,7 +10,7 @@ use super::Receiver;
 use crate::library::{
     error::LibraryError,
     jobs::{Kind, Pushed},
-    packages::{Content, OpenedRoot, Purpose, Root},
+    packages::{Content, DownloadParams, OpenedRoot, Root},
 };
 
 /// Interval at which peers are asked for the manifests of folders that lack a receipt.
@@ -58,12 +58,12 @@ impl Receiver {
     /// Resumes an interrupted download.
     async fn resume(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId) {
         let (reading, name) = (Arc::clone(root), folder.clone());
-        let wanted = self.cx.blocking(move || Ok::<_, LibraryError>(reading.saved_purpose(&name, package))).await;
-        let Ok(Some(purpose)) = wanted else {
+        let wanted = self.cx.blocking(move || Ok::<_, LibraryError>(reading.saved_params(&name, package))).await;
+        let Ok(Some(params)) = wanted else {
             logging::warn!(root = %root.path.display(), %package, "the purpose of a download is not known");
             return;
         };
-        let Purpose { name, version, install, held_by, withdrawn_s, .. } = purpose;
+        let DownloadParams { name, version, install, held_by, withdrawn_s, .. } = params;
         if let Some(withdrawn_s) = withdrawn_s {
             return self.expire(root, folder, package, withdrawn_s);
         }

@@ -62,7 +62,7 @@ impl Receiver {
                     local.manifest().filter(|_| is_replaced || self.packages.permits(&local.entry()))
                 {
                     let places = match &local.content {
-                        Content::Sent(received, _) => Places::ReceivedFolder(received.site.clone()),
+                        Content::Received(received, _) => Places::ReceivedFolder(received.site.clone()),
                         _ => Places::Package(name.clone()),
                     };
                     donors.push(Donor { root: Arc::clone(&root), places, manifest: Arc::clone(manifest) });

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::Receiver;
 use crate::library::{
     error::LibraryError,
-    packages::{Purpose, Root, now_s},
+    packages::{DownloadParams, Root, now_s},
 };
 
 /// The pieces of a withdrawn transfer are deleted after this time.
@@ -25,8 +25,8 @@ impl Receiver {
     ) -> Result<(), LibraryError> {
         let (at, name, withdrawn_s) = (Arc::clone(root), folder.clone(), now_s());
         let mark = move || {
-            let purpose = at.saved_purpose(&name, package);
-            at.save_purpose(&name, purpose.map(|purpose| Purpose { withdrawn_s: Some(withdrawn_s), ..purpose }))
+            let params = at.saved_params(&name, package);
+            at.save_params(&name, params.map(|params| DownloadParams { withdrawn_s: Some(withdrawn_s), ..params }))
         };
         self.cx.blocking(mark).await?;
         self.expire(root, folder, package, withdrawn_s);
@@ -43,9 +43,9 @@ impl Receiver {
             let is_idle = receiver.jobs.on_package(package).is_none();
             let Some(root) = waited.and(root.upgrade()).filter(|_| is_idle) else { return };
             let delete = move |root: &Root| {
-                if root.saved_purpose(&folder, package).is_some_and(|it| it.withdrawn_s == Some(withdrawn_s)) {
+                if root.saved_params(&folder, package).is_some_and(|it| it.withdrawn_s == Some(withdrawn_s)) {
                     root.library.abandon(&folder)?;
-                    root.save_purpose(&folder, None)?;
+                    root.save_params(&folder, None)?;
                 }
                 Ok::<_, LibraryError>(())
             };

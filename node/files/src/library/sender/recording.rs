@@ -64,7 +64,7 @@ impl Sender {
         let current = self.records.state().table.current();
         for root in self.packages.roots() {
             let top = source.strip_prefix(&root.path).ok().and_then(Path::to_str);
-            if let Some(Content::Sent(received, _)) =
+            if let Some(Content::Received(received, _)) =
                 top.and_then(|top| Some(root.packages().get(top)?.content.clone()))
                 && current.iter().any(|it| {
                     it.bytes() == received.options.record && it.location().is_some_and(|at| at.name == location.name)

@@ -15,10 +15,10 @@ use banyan_system::{lock, logging};
 use serde::{Deserialize, Serialize};
 
 use super::{Root, local::Content};
-use crate::library::packages::record::Record;
+use crate::library::packages::list_file::ListFile;
 
 /// The file with the results. If it is lost, the tests run again.
-pub(super) const CHECKS: Record = Record { path: ".banyan/archives", bytes_max: 16 * 1024 * 1024 };
+pub(super) const CHECKS: ListFile = ListFile { path: ".banyan/archives", bytes_max: 16 * 1024 * 1024 };
 
 /// The unpacker and the limits with which packages are installed.
 pub(crate) fn unpacker() -> (&'static dyn Unpacker, Limits) {
@@ -65,7 +65,7 @@ impl Root {
         let mut has_changed = false;
         for folder in std::mem::take(&mut *lock(&self.unchecked)) {
             let manifest = match self.packages().get(&folder).map(|local| &local.content) {
-                Some(Content::Made(manifest, ..)) => Some(manifest.clone()),
+                Some(Content::Authored(manifest, ..)) => Some(manifest.clone()),
                 _ => None,
             };
             let fingerprint = manifest.as_deref().and_then(fingerprint);

@@ -1,4 +1,4 @@
-//! A root's records of its downloads: the folder, the parameters (`Purpose`), and the peers that had the package.
+//! A root's records of its downloads: the folder, the parameters (`DownloadParams`), and the peers that had the package.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use banyan_system::lock;
 use serde::{Deserialize, Serialize};
 
 use super::{Root, local::Local};
-use crate::library::{error::LibraryError, packages::record::Record};
+use crate::library::{error::LibraryError, packages::list_file::ListFile};
 
-/// The file that stores the `Purpose` of each download.
-const PURPOSES: Record = Record { path: ".banyan/wanted", bytes_max: 16 * 1024 * 1024 };
+/// The file that stores the `DownloadParams` of each download.
+const DOWNLOAD_PARAMS: ListFile = ListFile { path: ".banyan/wanted", bytes_max: 16 * 1024 * 1024 };
 /// The file that records which peers each package came from.
-pub(super) const SOURCES: Record = Record { path: ".banyan/sources", bytes_max: 16 * 1024 * 1024 };
+pub(super) const SOURCES: ListFile = ListFile { path: ".banyan/sources", bytes_max: 16 * 1024 * 1024 };
 /// Maximum number of source peers remembered for a package.
 const SOURCES_MAX: usize = 16;
 
 /// The parameters of a download, saved so that it can resume after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Purpose {
+pub(crate) struct DownloadParams {
     pub(crate) package: PackageId,
     pub(crate) name: String,
     pub(crate) version: String,
@@ -58,41 +58,41 @@ pub(crate) struct Sources {
 }
 
 impl Root {
-    /// Reserves a folder for a download, and saves its `purpose`. Returns the folder, and the purpose merged with the
+    /// Reserves a folder for a download, and saves its `params`. Returns the folder, and the parameters merged with the
     /// record of an earlier attempt. Blocks.
-    pub(crate) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
-        let _alone = lock(&self.purposes_lock);
-        let folder = self.folder_reserved_for(purpose.package);
-        let folder = folder.unwrap_or_else(|| self.folder_for_title(&purpose.name, purpose.sender.as_ref()));
-        let before = self.saved_purposes().remove(&folder).filter(|before| before.package == purpose.package);
+    pub(crate) fn reserve(&self, mut params: DownloadParams) -> Result<(String, DownloadParams), LibraryError> {
+        let _alone = lock(&self.lists_lock);
+        let folder = self.folder_reserved_for(params.package);
+        let folder = folder.unwrap_or_else(|| self.folder_for_title(&params.name, params.sender.as_ref()));
+        let before = self.all_saved_params().remove(&folder).filter(|before| before.package == params.package);
         if let Some(before) = before {
-            author::merge(&mut purpose.authors, before.authors);
-            purpose.pushed_by = purpose.pushed_by.or(before.pushed_by);
-            if purpose.had_by.is_empty() {
-                purpose.had_by = before.had_by;
+            author::merge(&mut params.authors, before.authors);
+            params.pushed_by = params.pushed_by.or(before.pushed_by);
+            if params.had_by.is_empty() {
+                params.had_by = before.had_by;
             }
         }
-        purpose.had_by.truncate(SOURCES_MAX);
-        self.write_purpose(&folder, Some(purpose.clone()))?;
-        Ok((folder, purpose))
+        params.had_by.truncate(SOURCES_MAX);
+        self.write_params(&folder, Some(params.clone()))?;
+        Ok((folder, params))
     }
 
     /// The folder of the unfinished download of `package`. Blocks.
     pub(in crate::library::packages) fn folder_reserved_for(&self, package: PackageId) -> Option<String> {
-        self.saved_purposes().into_iter().find(|(_, purpose)| purpose.package == package).map(|(folder, _)| folder)
+        self.all_saved_params().into_iter().find(|(_, params)| params.package == package).map(|(folder, _)| folder)
     }
 
     /// Whether a package is being fetched into `folder`. A transfer only borrows such a name for its work folder. Blocks.
     pub(crate) fn is_reserved_for_package(&self, folder: &str) -> bool {
-        self.saved_purposes().get(folder).is_some_and(|purpose| Sender::of_version(&purpose.version).is_none())
+        self.all_saved_params().get(folder).is_some_and(|params| Sender::of_version(&params.version).is_none())
     }
 
     /// The folder to fetch the title `name` into, which `sender` has sent or an author shares: the title's existing
     /// folder, or the one in which its removal has left the user's files, or else one that no other title uses or has reserved.
     /// Blocks.
     pub(crate) fn folder_for_title(&self, name: &str, sender: Option<&Sender>) -> String {
-        let (plain, wanted) = (folder_for(name), self.saved_purposes());
-        let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name && purpose.sender.as_ref() == sender);
+        let (plain, wanted) = (folder_for(name), self.all_saved_params());
+        let on_its_way = wanted.iter().find(|(_, params)| params.name == name && params.sender.as_ref() == sender);
         if let Some((folder, _)) = on_its_way {
             return folder.clone();
         }
@@ -143,28 +143,28 @@ impl Root {
         !is_ours && self.title(folder, name).ok().flatten().is_none_or(|title| title.name == name)
     }
 
-    /// The saved purpose of the download of `package` in `folder`. Blocks.
-    pub(crate) fn saved_purpose(&self, folder: &str, package: PackageId) -> Option<Purpose> {
-        let purpose = self.saved_purposes().remove(folder).filter(|purpose| purpose.package == package)?;
-        Title::new(&purpose.name, &purpose.version).is_ok().then_some(purpose)
+    /// The saved parameters of the download of `package` in `folder`. Blocks.
+    pub(crate) fn saved_params(&self, folder: &str, package: PackageId) -> Option<DownloadParams> {
+        let params = self.all_saved_params().remove(folder).filter(|params| params.package == package)?;
+        Title::new(&params.name, &params.version).is_ok().then_some(params)
     }
 
-    /// The saved purposes of all downloads, by folder.
-    fn saved_purposes(&self) -> BTreeMap<String, Purpose> {
-        PURPOSES.load(&self.library, &self.path).unwrap_or_default()
+    /// The saved parameters of all downloads, by folder.
+    fn all_saved_params(&self) -> BTreeMap<String, DownloadParams> {
+        DOWNLOAD_PARAMS.load(&self.library, &self.path).unwrap_or_default()
     }
 
-    /// Saves the purpose of the download in `folder`; `None` removes the record. Blocks.
-    pub(crate) fn save_purpose(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let _alone = lock(&self.purposes_lock);
-        self.write_purpose(folder, purpose)
+    /// Saves the parameters of the download in `folder`; `None` removes the record. Blocks.
+    pub(crate) fn save_params(&self, folder: &str, params: Option<DownloadParams>) -> Result<(), LibraryError> {
+        let _alone = lock(&self.lists_lock);
+        self.write_params(folder, params)
     }
 
-    fn write_purpose(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let mut all: BTreeMap<String, Purpose> = PURPOSES.load(&self.library, &self.path)?;
+    fn write_params(&self, folder: &str, params: Option<DownloadParams>) -> Result<(), LibraryError> {
+        let mut all: BTreeMap<String, DownloadParams> = DOWNLOAD_PARAMS.load(&self.library, &self.path)?;
         all.remove(folder);
-        all.extend(purpose.map(|purpose| (folder.to_owned(), purpose)));
-        PURPOSES.save(&self.library, &all)
+        all.extend(params.map(|params| (folder.to_owned(), params)));
+        DOWNLOAD_PARAMS.save(&self.library, &all)
     }
 
     /// The peers that had `package` when it was fetched into `folder`.

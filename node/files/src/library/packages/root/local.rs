@@ -34,13 +34,13 @@ pub(crate) struct Local {
 pub(crate) enum Content {
     /// Created by the user: the folder's files define the package. Holds the manifest, a cache of the encoded
     /// attributes, which is filled when a peer first requests them, and copies of the files that may be rewritten.
-    Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>, Arc<Rewritten>),
+    Authored(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>, Arc<Rewritten>),
     /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
     /// the files that differ from the receipt.
-    Copy(Arc<Receipt>, Arc<Audit>),
-    /// Sent: plain files, whose record lies outside of the folder. The audit lists those that differ from the record, and
+    Fetched(Arc<Receipt>, Arc<Audit>),
+    /// Received from `banyan send`: plain files, whose record lies outside of the folder. The audit lists those that differ from the record, and
     /// as `edited` those that a later transfer of a part has replaced or removed.
-    Sent(Arc<ReceivedFolder>, Arc<Audit>),
+    Received(Arc<ReceivedFolder>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
 }
@@ -48,18 +48,18 @@ pub(crate) enum Content {
 impl Local {
     pub(crate) fn package(&self) -> PackageId {
         match &self.content {
-            Content::Made(manifest, ..) => manifest.id(),
-            Content::Copy(receipt, _) => receipt.manifest.id(),
-            Content::Sent(received, _) => received.receipt.manifest.id(),
+            Content::Authored(manifest, ..) => manifest.id(),
+            Content::Fetched(receipt, _) => receipt.manifest.id(),
+            Content::Received(received, _) => received.receipt.manifest.id(),
             Content::Unknown(package) => *package,
         }
     }
 
     pub(crate) fn manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
-            Content::Made(manifest, ..) => Some(manifest),
-            Content::Copy(receipt, _) => Some(&receipt.manifest),
-            Content::Sent(received, _) => Some(&received.receipt.manifest),
+            Content::Authored(manifest, ..) => Some(manifest),
+            Content::Fetched(receipt, _) => Some(&receipt.manifest),
+            Content::Received(received, _) => Some(&received.receipt.manifest),
             Content::Unknown(_) => None,
         }
     }
@@ -67,16 +67,16 @@ impl Local {
     /// The manifest, if all files that it lists are intact.
     pub(crate) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
-            Content::Copy(_, audit) | Content::Sent(_, audit) if !audit.is_intact() => None,
+            Content::Fetched(_, audit) | Content::Received(_, audit) if !audit.is_intact() => None,
             _ => self.manifest(),
         }
     }
 
     pub(crate) fn receipt(&self) -> Option<&Receipt> {
         match &self.content {
-            Content::Copy(receipt, _) => Some(receipt),
-            Content::Sent(received, _) => Some(&received.receipt),
-            Content::Made(..) | Content::Unknown(_) => None,
+            Content::Fetched(receipt, _) => Some(receipt),
+            Content::Received(received, _) => Some(&received.receipt),
+            Content::Authored(..) | Content::Unknown(_) => None,
         }
     }
 
@@ -102,15 +102,15 @@ impl Local {
 
     /// Whether it differs from its manifest only by later transfers of its parts. It is then not damaged, but cannot be served.
     pub(in crate::library::packages) fn has_only_newer_parts(&self) -> bool {
-        matches!(&self.content, Content::Sent(_, audit) if !audit.is_intact() && !audit.is_damaged())
+        matches!(&self.content, Content::Received(_, audit) if !audit.is_intact() && !audit.is_damaged())
     }
 
     /// Describes how the folder differs from what it should hold; `None` if it does not.
     pub(crate) fn damage(&self) -> Option<String> {
         match &self.content {
-            Content::Made(..) => None,
-            Content::Copy(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
-            Content::Sent(_, audit) => differences(&audit.missing, &audit.changed, ""),
+            Content::Authored(..) => None,
+            Content::Fetched(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
+            Content::Received(_, audit) => differences(&audit.missing, &audit.changed, ""),
             Content::Unknown(_) => Some("files differ, and only a peer that has the package can tell which".to_owned()),
         }
     }

@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::{
     archives::unpacker,
-    downloads::{Purpose, folder_for, is_named_after},
+    downloads::{DownloadParams, folder_for, is_named_after},
     local::{Content, Local, differences, list_paths},
 };
 use self::{
@@ -102,7 +102,7 @@ pub(crate) struct Root {
     /// The peers that had each package when it was fetched, by folder.
     sources: Mutex<BTreeMap<String, Sources>>,
     /// Held while the record of downloads or of removals is rewritten.
-    purposes_lock: Mutex<()>,
+    lists_lock: Mutex<()>,
     /// Held while the list of pending on-arrival runs is rewritten.
     pub(crate) pending_runs_lock: Mutex<()>,
     /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
@@ -160,7 +160,7 @@ impl Root {
             changes: Mutex::default(),
             change_signal: Notify::new(),
             sources: Mutex::new(sources),
-            purposes_lock: Mutex::default(),
+            lists_lock: Mutex::default(),
             pending_runs_lock: Mutex::default(),
             scanning: AtomicBool::new(true),
             too_large: Mutex::default(),

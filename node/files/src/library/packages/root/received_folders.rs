@@ -146,7 +146,13 @@ impl Root {
     fn listed(&self, received: Arc<ReceivedFolder>, audit: Audit) -> Result<Local, TransactionError> {
         let title = received.receipt.title.clone().map_or_else(|| Title::new(&received.site.top, "0"), Ok)?;
         let created = self.created(&received.site.top);
-        Ok(Local { title, content: Content::Sent(received, Arc::new(audit)), installed: false, fetched: true, created })
+        Ok(Local {
+            title,
+            content: Content::Received(received, Arc::new(audit)),
+            installed: false,
+            fetched: true,
+            created,
+        })
     }
 
     /// Schedules the scan of each received folder that has a file at or below the changed path with the names `parts`.

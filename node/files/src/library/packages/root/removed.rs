@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use banyan_system::lock;
 
 use super::Root;
-use crate::library::{error::LibraryError, packages::record::Record};
+use crate::library::{error::LibraryError, packages::list_file::ListFile};
 
 /// The file that has the name of the removed title, by folder.
-const REMOVED: Record = Record { path: ".banyan/removed", bytes_max: 16 * 1024 * 1024 };
+const REMOVED: ListFile = ListFile { path: ".banyan/removed", bytes_max: 16 * 1024 * 1024 };
 
 impl Root {
     /// Records that the title `name` is about to be removed from `folder`. Blocks.
     pub(crate) fn save_removal(&self, folder: &str, name: &str) -> Result<(), LibraryError> {
-        let _alone = lock(&self.purposes_lock);
+        let _alone = lock(&self.lists_lock);
         let mut removed: BTreeMap<String, String> = REMOVED.load(&self.library, &self.path)?;
         // A package that is still in place may be in the middle of its own removal.
         removed.retain(|other, _| self.has_kept_files(other) || self.packages().contains_key(other));

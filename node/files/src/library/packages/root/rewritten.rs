@@ -93,7 +93,7 @@ impl Root {
     fn rewritten_bytes_beside(&self, folder: &str) -> u64 {
         let mut bytes = 0;
         for (other, local) in &*self.packages() {
-            if let Content::Made(_, _, rewritten) = &local.content
+            if let Content::Authored(_, _, rewritten) = &local.content
                 && other != folder
             {
                 bytes += rewritten.copies.values().map(|copy| copy.len() as u64).sum::<u64>();

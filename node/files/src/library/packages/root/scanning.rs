@@ -157,7 +157,7 @@ impl Root {
             reading,
             Ok(Reading::Nothing
                 | Reading::UsersCopy
-                | Reading::Package(Local { content: Content::Copy(..) | Content::Sent(..), .. }))
+                | Reading::Package(Local { content: Content::Fetched(..) | Content::Received(..), .. }))
         ) {
             hashes.index.retain(folder, |_| false);
         }
@@ -198,7 +198,7 @@ impl Root {
             format!("{folder}: not offered to others: {damage}; {cure}")
         });
         let foreign = match &local.content {
-            Content::Sent(..) => None,
+            Content::Received(..) => None,
             _ => local.intact_manifest().and_then(|manifest| windows_names_warning(folder, manifest)),
         };
         let others = foreign.into_iter().chain(self.reserved_folder_warning(folder, &local)).collect();
@@ -245,17 +245,17 @@ impl Root {
                     self.rebuild_receipt(folder, package, index, keep_going)?
                 }
                 // Copied from another library that kept no receipt, so it is indistinguishable from a user-created package.
-                None => return self.read_made(folder, due, index, keep_going),
+                None => return self.read_authored(folder, due, index, keep_going),
             };
             return Ok(Reading::Package(
                 self.read_copy(folder, package, receipt, Depth::Times, &mut |_| keep_going())?,
             ));
         }
-        self.read_made(folder, due, index, keep_going)
+        self.read_authored(folder, due, index, keep_going)
     }
 
     /// Scans a user-created package, unless it is still being written.
-    fn read_made(
+    fn read_authored(
         &self,
         folder: &str,
         due: ScanReason,
@@ -283,13 +283,13 @@ impl Root {
         }
         let before = self.packages().get(folder).map(|local| local.content.clone());
         let content = match &before {
-            Some(listed @ Content::Made(known, _, rewritten)) if rewritten.holds_back(known, &manifest, due) => {
+            Some(listed @ Content::Authored(known, _, rewritten)) if rewritten.holds_back(known, &manifest, due) => {
                 self.schedule_scan(folder, Change::Partial);
                 listed.clone()
             }
             _ => {
                 let rewritten = self.copy_rewritten(folder, &contents, &manifest);
-                Content::Made(Arc::new(manifest), Arc::default(), Arc::new(rewritten))
+                Content::Authored(Arc::new(manifest), Arc::default(), Arc::new(rewritten))
             }
         };
         let installed = self.library.installed(folder)?.is_some();
@@ -316,7 +316,7 @@ impl Root {
         let title = title.or_else(|| self.title(folder, folder).ok().flatten());
         let title = title.map_or_else(|| Title::new(folder, UNKNOWN_VERSION), Ok)?;
         let content = match receipt.zip(audit) {
-            Some((receipt, audit)) => Content::Copy(receipt, Arc::new(audit)),
+            Some((receipt, audit)) => Content::Fetched(receipt, Arc::new(audit)),
             None => Content::Unknown(package),
         };
         let (installed, fetched) = (self.library.installed(folder)?.is_some(), self.library.owned(folder)?.is_some());
@@ -329,7 +329,7 @@ impl Root {
         folder: &str,
         package: PackageId,
     ) -> Result<Option<Arc<Receipt>>, TransactionError> {
-        if let Some(Local { content: Content::Copy(receipt, _), .. }) = self.packages().get(folder)
+        if let Some(Local { content: Content::Fetched(receipt, _), .. }) = self.packages().get(folder)
             && receipt.manifest.id() == package
         {
             return Ok(Some(Arc::clone(receipt)));
@@ -421,9 +421,9 @@ impl Root {
             [first, ..] if *first == INSTALLED_DIR || first.starts_with(OWN_PREFIX) => return,
             [.., last] if last.starts_with(OWN_PREFIX) => return,
             _ => match self.packages().get(*folder).map(|local| &local.content) {
-                Some(Content::Copy(receipt, _)) if has_path(&receipt.manifest, &inside.join("/")) => Change::Final,
-                Some(Content::Copy(..) | Content::Unknown(_)) => return,
-                Some(Content::Sent(..)) if !matches!(inside, [name] if is_called(name, VERSION_FILE)) => return,
+                Some(Content::Fetched(receipt, _)) if has_path(&receipt.manifest, &inside.join("/")) => Change::Final,
+                Some(Content::Fetched(..) | Content::Unknown(_)) => return,
+                Some(Content::Received(..)) if !matches!(inside, [name] if is_called(name, VERSION_FILE)) => return,
                 _ if matches!(inside, [name] if is_called(name, VERSION_FILE)) => Change::Final,
                 _ => Change::Partial,
             },

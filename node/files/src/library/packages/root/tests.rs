@@ -53,7 +53,7 @@ fn titles_with_one_folder_name_do_not_replace_each_other() {
     assert_eq!(root.folder_for_title("A:B", None), "A_B");
     assert_eq!(root.folder_for_title("A?B", None), "A_B (2)");
     assert_eq!(root.folder_for_title("C", None), "C");
-    let purpose = Purpose {
+    let params = DownloadParams {
         package: PackageId([1; 32]),
         name: "C?".to_owned(),
         version: "1".to_owned(),
@@ -65,7 +65,7 @@ fn titles_with_one_folder_name_do_not_replace_each_other() {
         pushed_by: None,
         withdrawn_s: None,
     };
-    root.save_purpose("C_", Some(purpose)).expect("writes");
+    root.save_params("C_", Some(params)).expect("writes");
     assert_eq!([root.folder_for_title("C?", None), root.folder_for_title("C:", None)], ["C_", "C_ (2)"]);
 }
 

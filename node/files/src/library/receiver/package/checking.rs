@@ -36,12 +36,12 @@ impl Receiver {
         // The folder may have been deleted a moment ago.
         let here = self.packages.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
         // A transfer can be installed only while it lies here as a package: see `legacy`.
-        let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
+        let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Fetched(..)));
         // Fetching the whole folder again would undo later transfers of its parts, which only a sender may do.
         let is_users_request = job.pushed.is_none() && job.options.get().is_none();
         if is_users_request
             && !install
-            && let Some((root, folder, Local { content: Content::Sent(_, audit), .. })) = &here
+            && let Some((root, folder, Local { content: Content::Received(_, audit), .. })) = &here
             && !audit.is_damaged()
             && root.has_received_within(folder)
         {
@@ -104,7 +104,7 @@ impl Job {
 /// Checks the local copy and its installation for damage. Blocks.
 fn check(root: &Root, folder: &str, local: Local, job: &Job, install: bool) -> Result<Finding, LibraryError> {
     let mut keep_going = |_| !job.cancel.is_cancelled();
-    let is_copy = !matches!(local.content, Content::Made(..));
+    let is_copy = !matches!(local.content, Content::Authored(..));
     let local = if is_copy { root.audit(folder, job.package, Depth::Times, &mut keep_going)? } else { local };
     if local.intact_manifest().is_none() {
         return Ok(Finding::Damaged(local));
@@ -155,8 +155,10 @@ pub(crate) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
         !job.cancel.is_cancelled()
     };
     let in_package = match &local.content {
-        Content::Made(manifest, ..) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
-        Content::Sent(received, _) => verify_with_parts(root, received, &mut progress),
+        Content::Authored(manifest, ..) => {
+            root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found))
+        }
+        Content::Received(received, _) => verify_with_parts(root, received, &mut progress),
         _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
     };
     if job.cancel.is_cancelled() {
@@ -175,7 +177,7 @@ pub(crate) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
         }
         return Ok(());
     }
-    let is_authors = in_package.is_some() && matches!(local.content, Content::Made(..));
+    let is_authors = in_package.is_some() && matches!(local.content, Content::Authored(..));
     let clauses: Vec<String> = [in_package, in_local, edited].into_iter().flatten().collect();
     let text = format!("{} is changed or damaged: {}", root.path.join(folder).display(), clauses.join("; "));
     Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })

@@ -24,7 +24,7 @@ use crate::library::{
     error::LibraryError,
     exchange::{DiskDownload, TICK_INTERVAL},
     jobs::{Job, Kind, Phase},
-    packages::{Local, Partial, Paused, Purpose, Root, unpacker},
+    packages::{DownloadParams, Local, Partial, Paused, Root, unpacker},
     receiver::{
         Receiver,
         arrival::PendingRun,
@@ -79,7 +79,7 @@ impl Receiver {
             Some(paused) => paused.root,
             None => self.packages.root_for(roots, title.name.clone(), sender.clone()).await?,
         };
-        let purpose = Purpose {
+        let params = DownloadParams {
             package: job.package,
             name: title.name.clone(),
             version: title.version.clone(),
@@ -91,8 +91,8 @@ impl Receiver {
             pushed_by: job.pusher(),
             withdrawn_s: None,
         };
-        let (folder, Purpose { had_by, authors, pushed_by, .. }, opened) =
-            self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
+        let (folder, DownloadParams { had_by, authors, pushed_by, .. }, opened) =
+            self.open_download(job, &root, params, (&manifest, attributes)).await?;
         job.note_holders(had_by);
         let Some((opened, attributes)) = opened else {
             let folder_lock = self.lock_folder_for(job, (&root, &folder)).await?;
@@ -153,15 +153,15 @@ impl Receiver {
         self: &Arc<Self>,
         job: &Arc<Job>,
         root: &Arc<Root>,
-        purpose: Purpose,
+        params: DownloadParams,
         (manifest, attributes): (&Arc<Manifest>, Option<Attributes>),
-    ) -> Result<(String, Purpose, Option<(DiskDownload, Option<Attributes>)>), LibraryError> {
+    ) -> Result<(String, DownloadParams, Option<(DiskDownload, Option<Attributes>)>), LibraryError> {
         job.set_running(Phase::Checking);
         let (receiver, job, root, manifest) =
             (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
         self.cx
             .blocking(move || {
-                let (folder, purpose) = root.reserve(purpose)?;
+                let (folder, params) = root.reserve(params)?;
                 let unchanged = if job.may_link() {
                     root.library.unchanged(&folder, &manifest, attributes.as_ref())?
                 } else {
@@ -170,9 +170,9 @@ impl Receiver {
                 let opened = begin(&root, &folder, (&manifest, attributes.as_ref()), &unchanged);
                 if opened.is_err() && root.library.paused(&folder)?.is_none() {
                     // Forget the download, or it would fail again at each start of the node.
-                    root.save_purpose(&folder, None)?;
+                    root.save_params(&folder, None)?;
                 }
-                let Some(mut download) = opened? else { return Ok((folder, purpose, None)) };
+                let Some(mut download) = opened? else { return Ok((folder, params, None)) };
                 let attributes = match attributes {
                     Some(attributes) => download.set_attributes(&attributes).map(|()| Some(attributes))?,
                     None => download.attributes()?,
@@ -180,7 +180,7 @@ impl Receiver {
                 download.link_unchanged(&unchanged, &|| job.keep_going())?;
                 let old = [folder.clone(), path_of(&folder, INSTALLED_DIR)].map(Places::Package);
                 reuse::fill(&mut download, (&root, &old), &receiver.donors(&root, &folder), &job)?;
-                Ok((folder, purpose, Some((download, attributes))))
+                Ok((folder, params, Some((download, attributes))))
             })
             .await
     }
@@ -193,7 +193,7 @@ impl Receiver {
         let abandon = move |root: &Root| {
             // The files go first: a full disk has no room to rewrite the record.
             root.library.abandon(&folder)?;
-            root.save_purpose(&folder, None)
+            root.save_params(&folder, None)
         };
         root.operate(&self.cx, abandon).await
     }
@@ -259,7 +259,7 @@ impl Receiver {
                 }
                 None => Report::default(),
             };
-            root.save_purpose(&folder, None)?;
+            root.save_params(&folder, None)?;
             if let Err(error) = root.save_sources(&folder, job.package, sources) {
                 logging::warn!(name = job.name, %error, "cannot record where a package came from");
             }

@@ -29,7 +29,7 @@ impl Receiver {
     ) -> Result<Option<Attributes>, LibraryError> {
         let (root, folder, manifest) = (Arc::clone(&paused.root), paused.folder.clone(), Arc::clone(&paused.manifest));
         let read = move || {
-            let was_pushed = root.saved_purpose(&folder, manifest.id()).is_some_and(|it| it.pushed_by.is_some());
+            let was_pushed = root.saved_params(&folder, manifest.id()).is_some_and(|it| it.pushed_by.is_some());
             Ok((root.library.paused_attributes(&folder, &manifest)?, was_pushed))
         };
         let (mut attributes, was_pushed) = self.cx.blocking(read).await?;
@@ -71,7 +71,7 @@ impl Receiver {
             return Some(cbor::encode(&(snapshot.terms.serial, snapshot.options.clone().told(now_ms()))));
         }
         let Held::Complete { local, .. } = self.packages.held(package)? else { return None };
-        let Content::Sent(received, _) = &local.content else { return None };
+        let Content::Received(received, _) = &local.content else { return None };
         if !may_pass_on(received, peer) {
             return None;
         }
@@ -82,7 +82,7 @@ impl Receiver {
     pub(crate) async fn description(&self, peer: &PeerId, id: DescriptionId) -> Option<Description> {
         let mut received_folders = Vec::new();
         for local in self.sent_here().into_iter().filter(|local| id.is_of(local.package())) {
-            if let Content::Sent(received, _) = &local.content
+            if let Content::Received(received, _) = &local.content
                 && (*peer == self.cx.me
                     || (self.packages.held(local.package()).is_some()
                         && (!received.options.record.is_empty() || may_pass_on(received, peer))))
@@ -108,7 +108,7 @@ impl Receiver {
     pub(crate) fn summaries_blob(&self, peer: &PeerId) -> Vec<u8> {
         let mut summaries = Vec::new();
         for local in self.sent_here() {
-            if let Content::Sent(received, _) = &local.content
+            if let Content::Received(received, _) = &local.content
                 && may_pass_on(received, peer)
                 && self.packages.permits(&local.entry())
                 && let Some(sender) = author_of(&received.receipt)
@@ -135,7 +135,9 @@ impl Receiver {
     pub(super) fn sent_here(&self) -> Vec<Local> {
         let mut sent = Vec::new();
         for root in self.packages.roots() {
-            sent.extend(root.packages().values().filter(|local| matches!(local.content, Content::Sent(..))).cloned());
+            sent.extend(
+                root.packages().values().filter(|local| matches!(local.content, Content::Received(..))).cloned(),
+            );
         }
         sent
     }

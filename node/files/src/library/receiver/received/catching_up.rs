@@ -378,6 +378,6 @@ impl Receiver {
     fn has_received_before(&self, since_ms: i64) -> bool {
         self.sent_here()
             .iter()
-            .any(|it| matches!(&it.content, Content::Sent(received, _) if received.begun_ms < since_ms))
+            .any(|it| matches!(&it.content, Content::Received(received, _) if received.begun_ms < since_ms))
     }
 }

@@ -222,7 +222,7 @@ impl Receiver {
             applied => applied?,
         };
         let effects = record(&to.root, applied, unfetched.deferred.is_empty());
-        if let Err(error) = to.root.save_purpose(&work, None) {
+        if let Err(error) = to.root.save_params(&work, None) {
             logging::warn!(name = job.name, %error, "cannot record that a download has ended");
         }
         let files = (0..incoming.receipt.manifest.files().len()).filter(|file| incoming.is_from_source(*file));

@@ -40,7 +40,7 @@ use crate::library::{
     error::LibraryError,
     exchange::DiskDownload,
     jobs::{Job, Phase},
-    packages::{Content, Partial, Paused, Purpose, now_ms},
+    packages::{Content, DownloadParams, Partial, Paused, now_ms},
 };
 
 /// An incoming transfer, as far as it is known before its pieces arrive.
@@ -306,7 +306,7 @@ impl Receiver {
         if attributes.options().is_none() && !attributes.was_pushed() {
             if let Some(options) = job.options.get() {
                 attributes = attributes.with_options(options.clone());
-            } else if let Some(Content::Sent(received, _)) = local.map(|local| local.content) {
+            } else if let Some(Content::Received(received, _)) = local.map(|local| local.content) {
                 attributes = attributes
                     .with_options(TransferOptions { begun_ms: Some(received.begun_ms), ..received.options.clone() });
             }
@@ -359,7 +359,7 @@ impl Receiver {
         let (receiver, job, known, to) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
         let open = move || {
             let root = &to.root;
-            let (work, purpose) = root.reserve(Purpose {
+            let (work, params) = root.reserve(DownloadParams {
                 package: job.package,
                 name: job.name.clone(),
                 version: job.version.clone(),
@@ -374,19 +374,19 @@ impl Receiver {
             let opened = begin(&known, &to, &work, &unfetched);
             if opened.is_err() && root.library.paused(&work)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
-                root.save_purpose(&work, None)?;
+                root.save_params(&work, None)?;
             }
             let mut download = opened?;
             download.set_attributes(known.attributes())?;
             copy_made(&mut download, &to)?;
             let donors = receiver.donors(root, &to.site.top);
             reuse::fill(&mut download, (root, &[Places::ReceivedFolder(to.site.clone())]), &donors, &job)?;
-            job.note_holders(purpose.had_by.iter().copied());
-            Ok((Fetched { download, work, unfetched }, purpose))
+            job.note_holders(params.had_by.iter().copied());
+            Ok((Fetched { download, work, unfetched }, params))
         };
-        let (fetched, purpose) = self.cx.blocking(open).await?;
-        incoming.receipt.authors = purpose.authors;
-        incoming.pushed_by = purpose.pushed_by;
+        let (fetched, params) = self.cx.blocking(open).await?;
+        incoming.receipt.authors = params.authors;
+        incoming.pushed_by = params.pushed_by;
         Ok(fetched)
     }
 }

@@ -70,7 +70,7 @@ fn inspect_standing(
     let lacking = |damage| Found::Lacking { is_known: copy.is_some(), damage };
     let held = held_for(roots, &location.name, location.into.as_deref()).or_else(|| {
         // A name that this disk cannot store has been changed.
-        let Content::Sent(received, _) = &copy?.content else { return None };
+        let Content::Received(received, _) = &copy?.content else { return None };
         let found = roots.iter().find_map(|root| Some((Arc::clone(root), root.received(&received.site.top)?)));
         found.filter(|(_, received)| received.options.record == record.bytes())
     });
@@ -90,7 +90,7 @@ fn inspect_standing(
         };
     }
     if !local
-        .is_some_and(|local| matches!(&local.content, Content::Sent(scanned, _) if Arc::ptr_eq(scanned, &received)))
+        .is_some_and(|local| matches!(&local.content, Content::Received(scanned, _) if Arc::ptr_eq(scanned, &received)))
     {
         // The folder has not been scanned yet.
         return Found::Settled(DutyState::Working, None);

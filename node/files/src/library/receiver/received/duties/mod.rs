@@ -158,7 +158,7 @@ impl Reconciler {
         let (mut versions, mut new) = (BTreeSet::new(), Vec::new());
         let moved_at = self.receiver.records.state().moved_at;
         for local in self.receiver.sent_here().into_iter().filter(|local| local.damage().is_none()) {
-            if let Content::Sent(received, _) = local.content
+            if let Content::Received(received, _) = local.content
                 && !received.options.record.is_empty()
                 && received.options.version >= moved_at
                 && versions.insert(received.options.version)

@@ -103,7 +103,7 @@ impl Receiver {
         }
 
         let last_scan = || match self.packages.find_local(job.package).ok()?.2.content {
-            Content::Sent(_, audit) => Some(audit),
+            Content::Received(_, audit) => Some(audit),
             _ => None,
         };
         let fetch = async {

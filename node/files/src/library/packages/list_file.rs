@@ -18,13 +18,13 @@ static SETTING_ASIDE: Mutex<()> = Mutex::new(());
 
 /// One kind of list.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct ListFile {
     /// Relative to the library's folder.
     pub(crate) path: &'static str,
     pub(crate) bytes_max: u64,
 }
 
-impl Record {
+impl ListFile {
     /// The list of `library`, whose folder is `root`. It is empty if the file is missing, or damaged and now set aside. Blocks.
     ///
     /// # Errors
@@ -86,7 +86,7 @@ mod tests {
         *,
     };
 
-    const NUMBERS: Record = Record { path: ".banyan/numbers", bytes_max: 8 };
+    const NUMBERS: ListFile = ListFile { path: ".banyan/numbers", bytes_max: 8 };
 
     #[test]
     fn a_damaged_list_is_set_aside_and_a_long_one_is_not_written() {
