@@ -17,8 +17,8 @@
 //! All of them report through `jobs`, and reach the node through `context`. The path of a file is in
 //! `docs/internals/files.md`.
 
-mod answering;
 mod context;
+mod dispatch;
 mod error;
 mod exchange;
 mod jobs;

@@ -25,7 +25,7 @@ use banyan_proto::views::{
 use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
 
-use super::words::{Kind, Phase, State};
+use super::states::{Kind, Phase, State};
 use crate::library::{context::Context, error::LibraryError};
 
 /// Maximum number of peers that a job learns of from further offers of its package.

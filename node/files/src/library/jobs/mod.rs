@@ -1,7 +1,7 @@
 //! The job registry. It keeps two jobs from working on one title at the same time.
 
 mod job;
-mod words;
+mod states;
 
 use std::{
     collections::BTreeMap,
@@ -12,10 +12,10 @@ use banyan_library::{Subject, manifest::PackageId};
 use banyan_proto::views::library::JobView;
 use banyan_system::lock;
 
-pub use self::words::Kind;
+pub use self::states::Kind;
 pub(crate) use self::{
     job::{Job, Pushed, Recorded},
-    words::Phase,
+    states::Phase,
 };
 use super::{context::Context, error::LibraryError};
 

@@ -10,7 +10,7 @@ mod list_file;
 mod lookup;
 mod metadata;
 mod peers;
-mod placing;
+mod placement;
 mod root;
 mod selector;
 mod snapshot;
@@ -38,7 +38,7 @@ pub(crate) use self::{
     lookup::{Found, short_id},
     metadata::anchored,
     peers::PeerCatalogs,
-    placing::Paused,
+    placement::Paused,
     root::{
         Content, DownloadParams, Local, Root, differences, folder_for, is_named_after, list_paths, now_ms, now_ns,
         now_s, unpacker,

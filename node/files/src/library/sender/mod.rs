@@ -5,10 +5,10 @@
 
 mod nodes;
 mod push;
-mod recording;
 mod relisting;
 mod saved;
 mod targets;
+mod transfer_records;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,8 +32,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::recording::Declaration;
 use self::saved::{Saved, SavedOrder};
+pub use self::transfer_records::Declaration;
 use super::{
     context::Context,
     error::LibraryError,

@@ -1,8 +1,8 @@
 //! Serves the library requests of peers. Each peer has one stream, and one task that owns the state of that *session*.
 
 mod blocks;
-mod follows;
 mod sessions;
+mod subscriptions;
 mod upload;
 
 use std::{
@@ -19,9 +19,9 @@ use banyan_system::{activity::Activity, lock, logging};
 use futures::{AsyncRead, AsyncReadExt, future::BoxFuture};
 use tokio::sync::mpsc;
 
-pub(crate) use self::{follows::PushReceiver, sessions::Sessions};
+pub(crate) use self::{sessions::Sessions, subscriptions::PushReceiver};
 use self::{
-    follows::{Follows, blob_frames},
+    subscriptions::{Subscriptions, blob_frames},
     upload::Upload,
 };
 use super::Exchange;
@@ -60,14 +60,15 @@ impl Exchange {
         self.cx.spawn(async move {
             let (from_peer, to_peer) = stream.split();
             let ((answers, answered), (asks, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
-            let follows = Mutex::new(Follows::new(Arc::clone(&exchange), peer));
-            let requests = Requests { peer, handler: &*handler, follows: &follows, answers: &answers, asks };
+            let subscriptions = Mutex::new(Subscriptions::new(Arc::clone(&exchange), peer));
+            let requests =
+                Requests { peer, handler: &*handler, subscriptions: &subscriptions, answers: &answers, asks };
             let upload = Upload::new(Arc::clone(&exchange), session);
             let result = tokio::select! {
                 () = ended.cancelled() => Ok(()),
                 result = requests.read(from_peer, &activity) => result,
                 result = upload.run(to_peer, asked, answered) => result,
-                () = follows::notify(&follows, exchange.news.subscribe(), &answers) => Ok(()),
+                () = subscriptions::notify(&subscriptions, exchange.news.subscribe(), &answers) => Ok(()),
             };
             if let Err(error) = result {
                 logging::debug!(%peer, %error, "no longer serving a peer");
@@ -81,7 +82,7 @@ impl Exchange {
 struct Requests<'a> {
     peer: PeerId,
     handler: &'a dyn Handler,
-    follows: &'a Mutex<Follows>,
+    subscriptions: &'a Mutex<Subscriptions>,
     answers: &'a mpsc::Sender<Vec<u8>>,
     /// To the session's [`Upload`].
     asks: mpsc::Sender<Ask>,
@@ -117,7 +118,7 @@ impl Requests<'_> {
                 },
                 ask @ (Ask::Pieces(..) | Ask::Cancel(..)) => drop(self.asks.send(ask).await),
                 ask => {
-                    let out = lock(self.follows).handle(ask, self.handler);
+                    let out = lock(self.subscriptions).handle(ask, self.handler);
                     if !out.is_empty() {
                         let _ = self.answers.send(out).await;
                     }

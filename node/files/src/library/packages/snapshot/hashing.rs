@@ -20,8 +20,8 @@ use banyan_system::{lock, logging};
 
 use super::{
     Files, ReadFault,
+    hash_cache::{self, SourceHashes},
     listing::{Listing, Unread},
-    remembered::{self, SourceHashes},
 };
 use crate::{
     library::{error::LibraryError, packages::root::now_ns},
@@ -57,7 +57,7 @@ impl SentHashes {
     }
 
     fn file_of(&self, listing: &Listing) -> Option<PathBuf> {
-        self.data_dir.as_deref().map(|dir| remembered::file_of(dir, listing.source_id()))
+        self.data_dir.as_deref().map(|dir| hash_cache::file_of(dir, listing.source_id()))
     }
 
     /// Forgets the cached hashes of the source of `listing`, because one of them has turned out wrong. Blocks briefly.
@@ -74,8 +74,8 @@ impl SentHashes {
         let Listing { source, files: listed, .. } = &files.listing;
         let saved = self.file_of(&files.listing);
         let recent = lock(&self.recent).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
-        let known = recent.or_else(|| remembered::load(saved.as_ref()?).map(Arc::new));
-        let remembered = |index: usize| {
+        let known = recent.or_else(|| hash_cache::load(saved.as_ref()?).map(Arc::new));
+        let cached = |index: usize| {
             if let Some(unread) = files.left_out.get(&index) {
                 return Some(Err(unread.clone()));
             }
@@ -84,7 +84,7 @@ impl SentHashes {
             let is_valid = *stamp == listed[index].stamp && (files.command.is_some() || files.open(index).is_ok());
             is_valid.then(|| Ok(hashes.clone()))
         };
-        let (begun_ns, all) = (now_ns(), (0..listed.len()).map(remembered).collect::<Vec<_>>());
+        let (begun_ns, all) = (now_ns(), (0..listed.len()).map(cached).collect::<Vec<_>>());
         let unknown: Vec<usize> = (0..listed.len()).filter(|index| all[*index].is_none()).collect();
         write_back(files, &unknown, begun_ns, keep_going);
         let mut fresh = hash(files, &unknown, keep_going)?.into_iter();
@@ -96,7 +96,7 @@ impl SentHashes {
                 let settled =
                     settled.filter_map(|(file, it)| Some((file.path.clone(), (file.stamp, it.clone().ok()?))));
                 let settled = settled.collect();
-                if let Some(Err(error)) = saved.map(|file| remembered::save(&file, &settled)) {
+                if let Some(Err(error)) = saved.map(|file| hash_cache::save(&file, &settled)) {
                     logging::warn!(%error, "what is sent will be read again after a restart");
                 }
                 Arc::new(settled)

@@ -1,11 +1,11 @@
 //! A *snapshot*: the hashed source of a transfer. It is served as a package whose files are read from their original paths.
 
+mod hash_cache;
 mod hashing;
 mod listing;
 mod outward;
 mod read_ahead;
 mod relisting;
-mod remembered;
 mod walk;
 
 use std::{

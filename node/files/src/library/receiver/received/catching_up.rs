@@ -19,7 +19,7 @@ use banyan_system::logging;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::site::{held_for, received_around, sender_of};
+use super::destination::{held_for, received_around, sender_of};
 use crate::library::{
     error::LibraryError,
     exchange::TICK_INTERVAL,

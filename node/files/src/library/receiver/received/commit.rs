@@ -13,8 +13,8 @@ use tokio::sync::OwnedMutexGuard;
 use super::{
     Fetched, Incoming, SharedProgress,
     answers::author_of,
+    destination::{Destination, superseded},
     preparing::Progress,
-    site::{Destination, superseded},
 };
 use crate::fs_store::text_of;
 use crate::library::{

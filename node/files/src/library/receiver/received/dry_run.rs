@@ -5,8 +5,8 @@ use banyan_library::{Effects, Outcome, raw_names::shown};
 use super::{
     Incoming,
     commit::{WHAT_MAKES_WAY, failure, plan, remark_on},
+    destination::Destination,
     preparing::{Progress, SpaceCheck},
-    site::Destination,
 };
 use crate::library::{error::LibraryError, jobs::Job, receiver::Receiver};
 

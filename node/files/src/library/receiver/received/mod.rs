@@ -4,11 +4,11 @@
 mod answers;
 mod catching_up;
 mod commit;
+mod destination;
 mod dry_run;
 pub(super) mod duties;
 mod own;
 mod preparing;
-mod site;
 
 use std::{
     collections::BTreeSet,
@@ -29,8 +29,8 @@ use banyan_library::{
 use banyan_system::lock;
 
 use self::{
+    destination::Destination,
     preparing::{Progress, SpaceCheck},
-    site::Destination,
 };
 use super::{
     Receiver,

@@ -8,7 +8,7 @@ use std::{
 use banyan_library::piece::Piece;
 use banyan_system::platform::files::{canonical, identity};
 
-use super::{Fetched, site::resolve};
+use super::{Fetched, destination::resolve};
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},

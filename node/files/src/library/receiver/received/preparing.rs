@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::Path};
 use banyan_library::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
 use banyan_system::platform::files::{free_bytes, identity};
 
-use super::{Incoming, commit::plan, site::Destination};
+use super::{Incoming, commit::plan, destination::Destination};
 use crate::library::{error::LibraryError, jobs::Job, receiver::room};
 
 /// The allocation unit of a disk, in bytes.

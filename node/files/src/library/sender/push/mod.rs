@@ -1,6 +1,6 @@
 //! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
 
-mod latecomers;
+mod late_receivers;
 mod own;
 mod transfer;
 mod verdict;

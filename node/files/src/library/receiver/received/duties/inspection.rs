@@ -14,7 +14,7 @@ use crate::library::{
     packages::{Content, Local, Root},
     receiver::{
         Receiver,
-        received::site::{held_for, occupies},
+        received::destination::{held_for, occupies},
     },
 };
 

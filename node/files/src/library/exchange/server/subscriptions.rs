@@ -23,7 +23,7 @@ use super::Handler;
 use crate::library::exchange::Exchange;
 
 /// Maximum number of packages that one peer may follow or push at a time.
-const FOLLOWS_MAX: usize = 256;
+const SUBSCRIPTIONS_MAX: usize = 256;
 /// The interval between notifications of new pieces to the peers that follow a download.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two notifications, so that the pieces of many small files are announced together.
@@ -40,15 +40,15 @@ pub(crate) trait PushReceiver: Send {
 }
 
 /// The packages whose changes are reported to one peer, by request id.
-pub(crate) struct Follows {
+pub(crate) struct Subscriptions {
     exchange: Arc<Exchange>,
     peer: PeerId,
-    packages: BTreeMap<u64, Follow>,
+    packages: BTreeMap<u64, Subscription>,
     pushes: BTreeMap<u64, Pushing>,
 }
 
 /// A peer's subscription to the new pieces of a package.
-struct Follow {
+struct Subscription {
     package: PackageId,
     /// The pieces that were already announced to the peer.
     announced: PieceSet,
@@ -61,7 +61,7 @@ struct Pushing {
     announced: PieceSet,
 }
 
-impl Follows {
+impl Subscriptions {
     pub(crate) const fn new(exchange: Arc<Exchange>, peer: PeerId) -> Self {
         Self { exchange, peer, packages: BTreeMap::new(), pushes: BTreeMap::new() }
     }
@@ -70,10 +70,10 @@ impl Follows {
     pub(crate) fn handle(&mut self, ask: Ask, handler: &dyn Handler) -> Vec<u8> {
         let mut out = Vec::new();
         match ask {
-            Ask::Follow(id, _) | Ask::Push(id, _) if self.packages.len() + self.pushes.len() >= FOLLOWS_MAX => {
+            Ask::Follow(id, _) | Ask::Push(id, _) if self.packages.len() + self.pushes.len() >= SUBSCRIPTIONS_MAX => {
                 Answer::Gone(id).put(&mut out);
             }
-            Ask::Follow(id, package) => self.follow(id, package, &mut out),
+            Ask::Follow(id, package) => self.subscribe(id, package, &mut out),
             Ask::Unfollow(id) => {
                 self.packages.remove(&id);
                 self.pushes.remove(&id);
@@ -98,11 +98,11 @@ impl Follows {
         out
     }
 
-    fn follow(&mut self, id: u64, package: PackageId, out: &mut Vec<u8>) {
+    fn subscribe(&mut self, id: u64, package: PackageId, out: &mut Vec<u8>) {
         let Some(held) = self.exchange.packages.held(package) else { return Answer::Gone(id).put(out) };
         let announced = self.exchange.advertised_pieces(&self.peer, &held);
         out.extend(blob_frames(id, &announced.to_bytes()).flatten());
-        self.packages.insert(id, Follow { package, announced });
+        self.packages.insert(id, Subscription { package, announced });
     }
 
     /// The frames that tell the peer of new pieces, removed packages, and the state of its pushes.
@@ -121,15 +121,15 @@ impl Follows {
                 push.state = Some(state);
             }
         }
-        self.packages.retain(|id, follow| {
-            let Some(held) = self.exchange.packages.held(follow.package) else {
+        self.packages.retain(|id, subscription| {
+            let Some(held) = self.exchange.packages.held(subscription.package) else {
                 Answer::Gone(*id).put(&mut out);
                 return false;
             };
-            if !follow.announced.is_full() {
+            if !subscription.announced.is_full() {
                 put_new_pieces(
                     *id,
-                    &mut follow.announced,
+                    &mut subscription.announced,
                     self.exchange.advertised_pieces(&self.peer, &held),
                     &mut out,
                 );
@@ -140,8 +140,12 @@ impl Follows {
     }
 }
 
-/// Tells a peer what has changed about its `follows`: periodically, and soon after any `news`.
-pub(crate) async fn notify(follows: &Mutex<Follows>, mut news: watch::Receiver<()>, answers: &mpsc::Sender<Vec<u8>>) {
+/// Tells a peer what has changed about its `subscriptions`: periodically, and soon after any `news`.
+pub(crate) async fn notify(
+    subscriptions: &Mutex<Subscriptions>,
+    mut news: watch::Receiver<()>,
+    answers: &mpsc::Sender<Vec<u8>>,
+) {
     let mut tick = interval(NOTIFY_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -149,7 +153,7 @@ pub(crate) async fn notify(follows: &Mutex<Follows>, mut news: watch::Receiver<(
             _ = tick.tick() => {}
             Ok(()) = news.changed() => {}
         }
-        let out = lock(follows).poll();
+        let out = lock(subscriptions).poll();
         if !out.is_empty() && answers.send(out).await.is_err() {
             return;
         }
