@@ -30,8 +30,8 @@ pub(crate) struct Context {
     pub(crate) stop: CancellationToken,
     pub(crate) pace: SharedPace,
     /// In tests: tampers with the responses to peers.
-    #[cfg(feature = "liars")]
-    pub(crate) hooks: super::liars::Hooks,
+    #[cfg(feature = "fault-injection")]
+    pub(crate) hooks: super::fault_injection::Hooks,
     tasks: TaskTracker,
     runtime: Handle,
     /// Set once a folder has been shared, or anything sent. Until then the library runs no background task.
@@ -47,8 +47,8 @@ impl Context {
             data_dir: data_dir.map(Path::to_owned),
             stop: CancellationToken::new(),
             pace: SharedPace::new(Instant::now()),
-            #[cfg(feature = "liars")]
-            hooks: super::liars::Hooks::default(),
+            #[cfg(feature = "fault-injection")]
+            hooks: super::fault_injection::Hooks::default(),
             tasks: TaskTracker::new(),
             runtime: Handle::current(),
             used: SetOnce::new(),

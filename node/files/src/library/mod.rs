@@ -21,10 +21,10 @@ mod context;
 mod dispatch;
 mod error;
 mod exchange;
+#[cfg(feature = "fault-injection")]
+pub mod fault_injection;
 mod jobs;
 mod legacy;
-#[cfg(feature = "liars")]
-pub mod liars;
 mod packages;
 pub mod port;
 mod receiver;

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Mutex};
 
-use banyan_files::library::liars::{Tamper, tamper_of};
+use banyan_files::library::fault_injection::{Tamper, tamper_of};
 use banyan_library::{
     manifest::{FileEntry, MODE_FILE, Manifest},
     path::PackagePath,

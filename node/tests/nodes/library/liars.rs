@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use banyan_files::library::liars::{has_caught_liar, knows_misstated_size, misstate_sizes};
+use banyan_files::library::fault_injection::{has_seen_wrong_manifest, knows_misstated_size, misstate_sizes};
 use banyan_library::piece::PIECE_BYTES;
 use banyan_node::{Library, Node, views::library::JobView};
 use banyan_testkit::{asynchronous::eventually, listen_address};
@@ -205,7 +205,7 @@ async fn who_lies_about_a_manifest_or_a_size_is_left_out_and_the_others_bring_al
     let world = World::start().await;
     for lie in [Lie::OtherManifest, Lie::LongManifest] {
         let target = world.target().await;
-        let caught = |_: &str, _| has_caught_liar(&target.library());
+        let caught = |_: &str, _| has_seen_wrong_manifest(&target.library());
         let outcome = world.fetch(&target, lie, Lie::Waits, caught).await;
         assert!(outcome.told.manifests > 0, "{lie:?}");
         assert_eq!(outcome.state, "quarantined: it broke the protocol", "{lie:?}");

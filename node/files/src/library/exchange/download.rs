@@ -39,20 +39,20 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 const EVENT_BATCH_MAX: usize = 64;
 
 impl Exchange {
-    /// Fetches the pieces that `download` lacks, from any holders but the `liars`, which have sent a wrong manifest.
+    /// Fetches the pieces that `download` lacks, from any holders but the `bad_sources`, which have sent a wrong manifest.
     pub(crate) async fn fetch_pieces(
         self: &Arc<Self>,
         job: &Arc<Job>,
         download: DiskDownload,
         partial: &Arc<Partial>,
-        liars: BTreeSet<PeerId>,
+        bad_sources: BTreeSet<PeerId>,
     ) -> Result<DiskDownload, LibraryError> {
         job.set_running(Phase::Fetching);
         let manifest = Arc::clone(download.manifest());
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
         planner.set_own_id(self.cx.me);
-        liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
+        bad_sources.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
         let disk = Disk::new(download, Arc::clone(partial), !is_alone);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);

@@ -59,9 +59,9 @@ impl Exchange {
         self: &Arc<Self>,
         job: &Job,
     ) -> Result<(Arc<Manifest>, BTreeSet<PeerId>), LibraryError> {
-        let mut liars = BTreeSet::new();
+        let mut bad_sources = BTreeSet::new();
         loop {
-            let mut holders: Vec<PeerId> = self.holders(job).difference(&liars).copied().collect();
+            let mut holders: Vec<PeerId> = self.holders(job).difference(&bad_sources).copied().collect();
             if holders.is_empty() {
                 self.check_unchanged(job)?;
             }
@@ -72,7 +72,7 @@ impl Exchange {
                 sort::by_key(&mut holders, |peer| (!is_followed(peer), *peer != pushed.by));
             }
             let ask = async {
-                let found = self.manifest_of_any(holders, job.package, &mut liars).await;
+                let found = self.manifest_of_any(holders, job.package, &mut bad_sources).await;
                 if found.is_none() {
                     job.set_waiting(Phase::Manifest);
                     sleep(RETRY_DELAY).await;
@@ -80,7 +80,7 @@ impl Exchange {
                 found
             };
             tokio::select! {
-                found = ask => if let Some(manifest) = found { return Ok((manifest, liars)) },
+                found = ask => if let Some(manifest) = found { return Ok((manifest, bad_sources)) },
                 error = job.interrupted() => return Err(error),
             }
         }
@@ -90,7 +90,7 @@ impl Exchange {
         self: &Arc<Self>,
         holders: Vec<PeerId>,
         package: PackageId,
-        liars: &mut BTreeSet<PeerId>,
+        bad_sources: &mut BTreeSet<PeerId>,
     ) -> Option<Arc<Manifest>> {
         let mut holders = holders.into_iter();
         let mut asked = FuturesUnordered::new();
@@ -105,9 +105,9 @@ impl Exchange {
                 (_, Ok(None)) => {}
                 (peer, Err(reason)) => {
                     logging::warn!(%peer, reason, "a source sent an invalid manifest");
-                    #[cfg(feature = "liars")]
-                    self.cx.hooks.has_caught_liar.store(true, std::sync::atomic::Ordering::Relaxed);
-                    liars.insert(peer);
+                    #[cfg(feature = "fault-injection")]
+                    self.cx.hooks.has_seen_wrong_manifest.store(true, std::sync::atomic::Ordering::Relaxed);
+                    bad_sources.insert(peer);
                 }
             }
         }

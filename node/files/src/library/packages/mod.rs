@@ -168,7 +168,7 @@ impl Packages {
     }
 
     /// In tests: advertises `catalog`, whatever this node holds.
-    #[cfg(feature = "liars")]
+    #[cfg(feature = "fault-injection")]
     pub(crate) fn announce(&self, catalog: banyan_library::catalog::Catalog) {
         Arc::make_mut(&mut lock(&self.holdings).inventory).announced = Arc::new(catalog);
         self.digest_changed.notify_one();

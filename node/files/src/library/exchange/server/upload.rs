@@ -313,7 +313,7 @@ impl Upload {
     }
 
     async fn write(&self, stream: &mut (impl AsyncWrite + Unpin + Send), mut batch: Batch) -> Result<(), SessionError> {
-        #[cfg(feature = "liars")]
+        #[cfg(feature = "fault-injection")]
         if let Some(tamper) = self.exchange.cx.hooks.tamper.get() {
             let frames = tamper.rewrite(batch.take().concat(), stream).await?;
             batch.push(&frames.into());

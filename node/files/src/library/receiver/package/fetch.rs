@@ -59,7 +59,7 @@ impl Receiver {
         // A damaged copy is repaired from local data if possible. The job does not wait for a source to appear.
         let needs_holder = damaged.is_some() && paused.is_none();
         let no_source = || LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version));
-        let (manifest, liars) = match paused
+        let (manifest, bad_sources) = match paused
             .as_ref()
             .map(|it| Arc::clone(&it.manifest))
             .or_else(|| damaged.as_ref()?.manifest().cloned())
@@ -72,7 +72,7 @@ impl Receiver {
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
         let (authors, attributes) = match receipt {
             Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
-            None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
+            None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &bad_sources)).await?,
         };
         let sender = Sender::of_package(&title, &manifest, &authors);
         let root = match paused {
@@ -107,7 +107,7 @@ impl Receiver {
             return Err(no_source());
         }
         let old = (&root, Places::Package(folder.clone()));
-        let opened = self.reuse_shifted(job, old, opened, self.metadata_sources(job, &liars)).await?;
+        let opened = self.reuse_shifted(job, old, opened, self.metadata_sources(job, &bad_sources)).await?;
         let partial = Arc::new(Partial {
             root: Arc::clone(&root),
             folder: folder.clone(),
@@ -121,7 +121,7 @@ impl Receiver {
         });
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {
-            let download = self.exchange.fetch_pieces(job, opened, &partial, liars).await?;
+            let download = self.exchange.fetch_pieces(job, opened, &partial, bad_sources).await?;
             self.wait_for_pusher(job).await?;
             let folder_lock = self.lock_folder_for(job, (&root, &folder)).await?;
             if let Some(pusher) = job.pusher().or(pushed_by) {
@@ -139,9 +139,13 @@ impl Receiver {
         self.run_program_for(job, (&root, &folder), result?).await
     }
 
-    /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.
-    pub(in crate::library::receiver) fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
-        let mut holders: Vec<PeerId> = self.exchange.holders(job).difference(liars).copied().collect();
+    /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `bad_sources`.
+    pub(in crate::library::receiver) fn metadata_sources(
+        &self,
+        job: &Job,
+        bad_sources: &BTreeSet<PeerId>,
+    ) -> Vec<PeerId> {
+        let mut holders: Vec<PeerId> = self.exchange.holders(job).difference(bad_sources).copied().collect();
         fastrand::shuffle(&mut holders);
         job.pusher().map_or(holders, |pusher| vec![pusher])
     }

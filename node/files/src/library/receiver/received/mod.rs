@@ -172,7 +172,7 @@ impl Receiver {
     async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Sequel, LibraryError> {
         let roots = self.packages.writable_roots()?;
         let paused = self.packages.paused_download(job, roots.clone()).await?;
-        let (mut incoming, liars) = self.fetch_details(job, paused.as_ref()).await?;
+        let (mut incoming, bad_sources) = self.fetch_details(job, paused.as_ref()).await?;
         job.set_running(Phase::Checking);
         let (choosing, is_dry_run) = (incoming.clone(), job.is_dry_run());
         let choose = move || {
@@ -223,7 +223,8 @@ impl Receiver {
             return Err(LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version)));
         }
         let old = (&to.root, Places::ReceivedFolder(to.site.clone()));
-        fetched.download = self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &liars)).await?;
+        fetched.download =
+            self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &bad_sources)).await?;
         let deferred = fetched.unfetched.deferred.iter().flat_map(|file| incoming.receipt.manifest.pieces_of(*file));
         let deferred: Vec<Piece> = deferred.map(Piece).collect();
         let mut have = fetched.download.have().clone();
@@ -243,7 +244,7 @@ impl Receiver {
         });
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {
-            fetched.download = self.exchange.fetch_pieces(job, fetched.download, &partial, liars).await?;
+            fetched.download = self.exchange.fetch_pieces(job, fetched.download, &partial, bad_sources).await?;
             // An offer that has joined the running job may be a repeat with other terms, options or modes.
             if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
                 && let (_, Some(attributes)) = self.fetch_metadata(job, &incoming.receipt.manifest, &[pusher]).await?
@@ -281,7 +282,7 @@ impl Receiver {
         let here = local.as_ref().and_then(|local| local.receipt().cloned());
         let own = self.own_snapshot(job)?;
         let known = paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest));
-        let (manifest, liars) = match known.or(own.as_ref().map(|snapshot| &snapshot.manifest)) {
+        let (manifest, bad_sources) = match known.or(own.as_ref().map(|snapshot| &snapshot.manifest)) {
             Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
             None => self.exchange.fetch_manifest(job).await?,
         };
@@ -296,7 +297,7 @@ impl Receiver {
             // The authors are saved with the download.
             (None, Some(paused), _) => (Vec::new(), self.resumed_attributes(job, paused).await?),
             (None, None, Some(here)) => (here.authors, here.attributes.map(Attributes::into_relayed)),
-            _ => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
+            _ => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &bad_sources)).await?,
         };
         if job.cancelled.is_cancelled() {
             return Err(LibraryError::Cancelled);
@@ -317,7 +318,7 @@ impl Receiver {
         let receipt = Receipt { manifest, title, authors, attributes: None };
         let mut incoming = Incoming { receipt, sender, pushed_by: job.pusher() };
         incoming.set_attributes(attributes);
-        Ok((incoming, liars))
+        Ok((incoming, bad_sources))
     }
 
     /// Chooses the next step. `is_resumed` says that a download of the transfer is under way at `to`.

@@ -32,7 +32,7 @@ pub trait Tamper: Any + Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub(crate) struct Hooks {
     pub(crate) tamper: OnceLock<Box<dyn Tamper>>,
-    pub(crate) has_caught_liar: AtomicBool,
+    pub(crate) has_seen_wrong_manifest: AtomicBool,
 }
 
 /// What changes the answers of `library`. The first call installs it.
@@ -42,8 +42,8 @@ pub fn tamper_of<T: Tamper + Default>(library: &Library) -> &T {
 }
 
 /// Whether `library` has caught a peer with a wrong manifest.
-pub fn has_caught_liar(library: &Library) -> bool {
-    library.cx.hooks.has_caught_liar.load(Ordering::Relaxed)
+pub fn has_seen_wrong_manifest(library: &Library) -> bool {
+    library.cx.hooks.has_seen_wrong_manifest.load(Ordering::Relaxed)
 }
 
 /// Announces each package of `library` as one byte larger than it is, and returns the manifest of the first.
