@@ -16,6 +16,10 @@
 //!
 //! All of them report through `jobs`, and reach the node through `context`. The path of a file is in
 //! `docs/internals/files.md`.
+//!
+//! A *package* is a folder with a manifest (the list of its files and their hashes), and moves in verified pieces as in
+//! BitTorrent. A *transfer* is what `banyan send` sends. A node's *catalog* lists its packages, and the catalog's digest is
+//! in the node's *row*, its entry in the gossiped peer table.
 
 mod context;
 mod dispatch;

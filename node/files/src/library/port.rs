@@ -1,4 +1,7 @@
-//! The channel between the library and the core: rows, links, events, and the streams that peers open.
+//! The channel between the library and the node's core task, which owns the connections and the gossiped peer table.
+//!
+//! A *row* is one node's entry in that table. A *link* is the control connection to a peer. A *site* is a group of nodes with
+//! a fast network between them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

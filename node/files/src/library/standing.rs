@@ -1,4 +1,7 @@
 //! The commands about standing transfers: lists who has each, says whether this node has one, and withdraws one.
+//!
+//! A *standing transfer* is a replicated record which says that some files belong on all matching nodes, also on those that
+//! come later. A *duty* is what such a record asks of one node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! The task that fetches the catalogs which peers advertise, and advertises this node's.
+//! The task that keeps the catalogs (each node's list of packages) in sync. A node advertises its catalog's digest in its row
+//! (its entry in the gossiped peer table), and fetches each catalog whose digest it has not seen.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

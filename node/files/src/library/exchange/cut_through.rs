@@ -1,7 +1,8 @@
 //! Cut-through forwarding: a target of a push forwards pieces from memory while they arrive. Such pieces are *in transit*.
 //!
-//! Store-and-forward would cost a ring of 48 nodes the time of 48 pieces. The last bytes of a piece are forwarded only
-//! once it has matched its hash, so an honest node never completes a wrong piece, and is not blamed for one.
+//! The targets of a push form a ring, in which each fetches from the one before it. Store-and-forward would cost a ring of 48
+//! nodes the time of 48 pieces. The last bytes of a piece are forwarded only once it has matched its hash, so an honest node
+//! never completes a wrong piece, and is not blamed for one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,7 +69,7 @@ pub(crate) struct Prefix {
     end: Option<Forward>,
 }
 
-/// What a session finds at an offset of a in-transit piece.
+/// What a session finds at an offset of an in-transit piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Forward {
     Chunk(Bytes),
@@ -79,7 +80,7 @@ pub(crate) enum Forward {
     Abandoned,
 }
 
-/// One attempt to receive a in-transit piece. It travels with the piece's bytes, and abandons the piece if it is dropped
+/// One attempt to receive an in-transit piece. It travels with the piece's bytes, and abandons the piece if it is dropped
 /// before they were verified.
 #[derive(Debug)]
 pub(crate) struct Attempt {

@@ -1,4 +1,8 @@
 //! The IO loop of a download: drives the *planner* (the [`Download`] state machine) with network and disk events.
+//!
+//! As in BitTorrent, a *seeder* has the whole package. In a push, the targets instead form a *ring*, in which each fetches
+//! from its neighbours. A *site* is a group of nodes with a fast network between them; its nodes share what crosses a slow
+//! link.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -179,7 +183,7 @@ impl Fetch {
         swarm
     }
 
-    /// Asks the core where the peers are. `None` if no narrow link is known.
+    /// Asks the core where the peers are. `None` if no slow link between sites is known.
     async fn surroundings(&mut self, swarm: &Swarm) -> Option<Surroundings> {
         let (me, pusher) = (self.exchange.cx.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
         let port = &self.exchange.cx.port;
@@ -187,8 +191,8 @@ impl Fetch {
         if pusher.is_none() {
             self.congested.update(swarm, &port.watch_paths(CongestedSeeders::candidates(swarm)).await);
         }
-        // A ring saturates every link, so its members would mistake each other's queues for narrow links. Only the source
-        // surveys.
+        // A ring saturates every link, so its nodes would mistake each other's queues for slow links. So only the pushing
+        // node looks for those.
         let positions = port.positions(self.planner.in_flight_bytes() > 0 && !self.cut_through.is_in_ring()).await;
         self.congested.put_outside(me, swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
     }

@@ -1,4 +1,7 @@
 //! One job: its kind, its progress, and what it has found out.
+//!
+//! A job works on a package that an author shares, or on a *transfer* (what `banyan send` sends). The steps of a job run on
+//! several tasks and threads, and share it through an `Arc`.
 
 use std::{
     collections::BTreeSet,
@@ -92,7 +95,7 @@ pub(crate) struct Job {
     pub(crate) first_offer: OnceLock<PeerId>,
     /// The place in the inbox at which the job has put a file that was sent.
     pub(crate) delivered: OnceLock<std::path::PathBuf>,
-    /// At a receiver: the node that had made the last transfer to the place, before the first instalment of this one.
+    /// At a receiver: the node that had made the last transfer to the place, before this one began to change it.
     pub(crate) earlier_sender: OnceLock<Option<PeerId>>,
     /// At a sender, once the job has ended: whether the transfer has succeeded.
     pub(crate) verdict: OnceLock<VerdictView>,

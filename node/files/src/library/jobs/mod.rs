@@ -1,4 +1,7 @@
 //! The job registry. It keeps two jobs from working on one title at the same time.
+//!
+//! A *job* is one long operation, such as a download or a push. Its *title* is the name of its package or transfer, whatever
+//! the version.
 
 mod job;
 mod states;

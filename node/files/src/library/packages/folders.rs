@@ -265,7 +265,7 @@ impl Packages {
             Ok(()) => {}
         }
         self.cx.activate();
-        // The row shows a first folder also if that adds nothing to the catalog.
+        // Peers must learn that this node has a library now, also if the folder adds nothing to the catalog.
         self.digest_changed.notify_one();
         Ok(self.folders().iter().any(|folder| folder.path == path && folder.root.is_ok()))
     }

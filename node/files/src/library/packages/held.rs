@@ -1,4 +1,6 @@
 //! The packages that this node holds in any library folder: complete ones and running downloads.
+//!
+//! The server reads pieces through these types, wherever the files lie. A *root* is an open shared folder.
 
 use std::{
     collections::BTreeMap,

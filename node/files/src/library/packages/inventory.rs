@@ -1,4 +1,7 @@
 //! The *inventory*: a snapshot of the packages on this node, and of the catalogs that list them.
+//!
+//! A *catalog* is the list of packages that peers fetch from this node. A *root* is an open shared folder. A *transfer* is a
+//! package that `banyan send` has made.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

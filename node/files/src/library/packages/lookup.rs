@@ -1,4 +1,6 @@
 //! Lists the packages of the whole mesh, and finds the one that a user names.
+//!
+//! A *title* is a package's name with all its versions. A *root* is an open shared folder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -64,7 +64,7 @@ pub(crate) struct Packages {
     /// Only the task that fetches catalogs changes these.
     peers: watch::Receiver<PeerCatalogs>,
     opened: mpsc::Sender<OpenedRoot>,
-    /// Notified when the digest for this node's row may have changed. Only one task may wait on it.
+    /// Notified when the catalog's digest may have changed. Only one task may wait on it.
     pub(crate) digest_changed: Notify,
 }
 
@@ -150,7 +150,7 @@ impl Packages {
         self.allow.permits(entry)
     }
 
-    /// The digest for this node's row. A node that has only sent something has no library.
+    /// The catalog's digest, which this node gossips. A node that has only sent something has no library.
     pub(crate) fn digest(&self) -> Option<LibraryDigest> {
         let Holdings { folders, inventory, .. } = &*lock(&self.holdings);
         (!folders.is_empty() || !inventory.announced.entries().is_empty()).then(|| inventory.announced.digest())

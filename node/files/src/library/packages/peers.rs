@@ -1,4 +1,6 @@
 //! The peers that have a library, and the packages that they offer.
+//!
+//! Each peer advertises the digest of its catalog (its list of packages) in its *row*, its entry in the gossiped peer table.
 
 use std::collections::{BTreeMap, BTreeSet};
 

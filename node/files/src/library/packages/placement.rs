@@ -1,4 +1,4 @@
-//! Chooses the shared folder that a package is fetched into.
+//! Chooses the shared folder (*root*) that a package is fetched into.
 
 use std::sync::Arc;
 

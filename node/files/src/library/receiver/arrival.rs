@@ -1,11 +1,11 @@
 //! The on-arrival hook: runs a program of the user's, at least once, when something that was pushed or sent is in place.
 //!
-//! A pending run is saved in the library before the commit, and removed when the program has
-//! succeeded. Until then the program runs again at each start of the node and each repeat of the transfer. A lock for
-//! each folder, its *turn*, serializes its commits and runs, so no update changes files under the program.
+//! A pending run is saved in the library before the commit, and removed when the program has succeeded. Until then the
+//! program runs again at each start of the node and each repeat of the transfer. A lock for each folder serializes its
+//! commits and runs, so no update changes files under the program.
 //!
-//! A run may outlive a node that is killed. So its standard input is an empty *run file* with a file lock, which the
-//! system holds as long as any process has that input. A turn begins only when that lock is free.
+//! A run may outlive a node that is killed. So its standard input is an empty *run file* with a file lock, which the system
+//! holds as long as any process has that input. A folder is locked only once that file lock is free.
 
 use std::{
     collections::BTreeMap,

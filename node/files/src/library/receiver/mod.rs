@@ -44,7 +44,7 @@ pub(crate) struct Receiver {
     packages: Arc<Packages>,
     exchange: Arc<Exchange>,
     records: Arc<Records>,
-    /// The channel to the task that carries out the duties.
+    /// The channel to the task that keeps this node's copies of standing transfers up to date.
     report_requests: mpsc::Sender<ReportRequest>,
     accept: Accept,
     /// The program to run when something that was pushed is in place.

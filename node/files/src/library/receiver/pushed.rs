@@ -1,4 +1,7 @@
 //! Packages that peers push to this node: accepts or refuses them, and reports progress.
+//!
+//! A push is an offer: this node then fetches the package like any other. A *transfer* is a package that `banyan send`
+//! pushes.
 
 use std::sync::Arc;
 

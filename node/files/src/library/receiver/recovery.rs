@@ -1,4 +1,6 @@
 //! Resumes what was left unfinished in a shared folder: downloads, runs of the on-arrival program, and missing receipts.
+//!
+//! A *receipt* is the manifest that was saved with a download. Without it, damaged files cannot be told from intact ones.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

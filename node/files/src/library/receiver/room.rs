@@ -1,4 +1,5 @@
-//! Checks that a package fits on the disk before it is fetched. A transfer may free space first; `received` decides on that.
+//! Checks that a package fits on the disk before it is fetched. A transfer of `banyan send` may delete files first to make
+//! room; the module `received` decides on that.
 
 use std::sync::LazyLock;
 

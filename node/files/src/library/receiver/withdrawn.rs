@@ -1,4 +1,5 @@
-//! Downloads of transfers that their sender has withdrawn. They wait a while on the disk, so that a repeat resumes them.
+//! Partial downloads of transfers that their sender has cancelled (*withdrawn*). They stay on the disk for a day, so that a
+//! repeat resumes them.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,6 @@
-//! Anti-entropy for the transfer records. Each node advertises the digest of its table in its row, and fetches the records
-//! of one peer for each other digest that it sees. So nodes with equal tables exchange nothing.
+//! Anti-entropy for the transfer records, the replicated table of which files belong on which nodes. Each node advertises the
+//! digest of its table in its row (its entry in the gossiped peer table), and fetches the records of one peer for each other
+//! digest that it sees. So nodes with equal tables exchange nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

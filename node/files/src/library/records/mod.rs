@@ -1,5 +1,8 @@
 //! This node's replica of the [transfer records](banyan_library::Table): keeps it on the disk, and in sync with the peers
 //! (`exchange`).
+//!
+//! A record is signed. It declares a standing transfer (one that holds also for nodes that come later) or withdraws one,
+//! names the nodes that have missed a transfer, or remembers a receiver.
 
 mod exchange;
 mod file;

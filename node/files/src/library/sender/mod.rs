@@ -2,6 +2,9 @@
 //!
 //! An [`Order`] is hashed into a snapshot, which the [packages](super::packages) then hold. `push` offers that to the
 //! targeted `nodes`, and they fetch it through the [exchange](super::exchange), like any package.
+//!
+//! A *transfer* is one such command. A *standing* transfer also holds for nodes that come later: they fetch it from its
+//! receivers.
 
 mod nodes;
 mod push;

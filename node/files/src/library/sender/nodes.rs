@@ -1,4 +1,6 @@
 //! The candidate targets of a transfer: the nodes that are online, earlier receivers, and what each can store.
+//!
+//! The *audience* is the selection that `--to` makes. A *row* is a node's entry in the gossiped peer table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! Transfers that no command waits for are *saved* in the data directory, and resume after a restart of the node.
 //!
-//! Each has two files, named by a hash of its name: the order, and the nodes that have it by now.
+//! Each has two files, named by a hash of its name: the order (the command's request), and the nodes that have it by now.
 
 use std::{
     collections::BTreeSet,

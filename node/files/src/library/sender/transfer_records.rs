@@ -1,4 +1,5 @@
-//! What a sender writes into the transfer records: standing transfers, who has missed an ordinary one, and who has received any.
+//! What a sender writes into the *transfer records*, a signed table that all nodes replicate: standing transfers (which hold
+//! also for nodes that come later), who has missed an ordinary transfer, and who has received any.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,7 @@
 //! Requests to the peers that serve packages. All jobs that fetch from a peer share one stream to that peer.
+//!
+//! A *blob* is a response that is sent whole, such as a manifest or a catalog. Pieces are requested in ranges, and can be
+//! cancelled.
 
 mod reader;
 mod table;

@@ -227,7 +227,7 @@ impl Assembly {
     }
 
     /// Forwards a copy of what is new in the open segment, because the stream has no more for now. On a slow link each
-    /// target would otherwise delay the ring by the time of a whole segment.
+    /// target in the chain of a push would otherwise add the time of a whole segment.
     fn forward_open(&mut self) {
         let start = self.open_at();
         if let Some(attempt) = self.attempt.as_mut().filter(|it| it.bytes() < self.filled && it.is_awaited()) {

@@ -1,4 +1,7 @@
 //! Tracks the requests on one stream to a peer, and matches the peer's responses to them.
+//!
+//! A *follow* request subscribes to the pieces that the peer has of a package. A *blob* is a response that arrives in chunks,
+//! such as a manifest.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 

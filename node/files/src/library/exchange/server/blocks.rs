@@ -19,7 +19,7 @@ use crate::library::{
 /// The next thing to send in response to a request for pieces.
 #[derive(Debug)]
 pub(crate) enum Part {
-    /// Bytes of a in-transit piece.
+    /// Bytes of a piece that is still arriving at this node.
     InMemory(Block, Bytes),
     /// This many bytes of a stored piece.
     OnDisk(Block, Held, u32),

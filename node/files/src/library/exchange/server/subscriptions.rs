@@ -1,4 +1,5 @@
-//! Notifies peers of changes: new pieces, removed packages, the progress of their pushes.
+//! A peer's subscriptions to packages. Notifies it of new pieces (like BitTorrent's `have` messages), of removed packages,
+//! and of the progress of its pushes to this node.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,6 @@
 //! Sends one peer the pieces that it has asked for, and the other responses between them.
+//!
+//! A piece comes from the disk, or from memory if it is *in transit*: still arriving here, and forwarded at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

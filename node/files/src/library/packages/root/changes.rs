@@ -1,5 +1,5 @@
-//! Debouncing of file system events: tracks the changed folders of a root, and schedules their scans. No IO, and time is
-//! an argument.
+//! Debouncing of file system events: tracks the changed folders within a shared folder (the *root*), and schedules
+//! their scans. No IO, and time is an argument.
 
 use std::{
     collections::BTreeMap,

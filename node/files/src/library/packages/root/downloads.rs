@@ -1,4 +1,7 @@
 //! A root's records of its downloads: the folder, the parameters (`DownloadParams`), and the peers that had the package.
+//!
+//! A *root* is an open shared folder. A *title* is a package's name, whatever the version; each title gets a subfolder of its
+//! own.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A package in a root. Either the user created it there, or it was fetched and may since have been damaged.
+//! A package in a shared folder. Either the user created it there, or it was fetched and may since have been damaged.
 
 use std::{
     sync::{Arc, OnceLock},

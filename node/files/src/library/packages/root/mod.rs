@@ -1,5 +1,7 @@
 //! A *root* is one shared folder. This module holds its packages, and serializes the operations on them. A subfolder is
 //! a package if it contains the *version file*, the file `version.ini`.
+//!
+//! A fetched package has a *receipt*, the manifest that was saved with its download. An *audit* compares the files with it.
 
 mod archives;
 mod changes;

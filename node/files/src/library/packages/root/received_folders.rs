@@ -1,4 +1,7 @@
-//! The *received folders* of a root: the files and folders that were sent to it.
+//! The *received folders* of a shared folder: the files and folders that `banyan send` has put there.
+//!
+//! Each has a record of what was sent, and is known by its *top*, its path within the shared folder. One may lie inside
+//! another, if a part was sent by itself later.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,6 +1,6 @@
-//! A root's record of the folders in which removed packages have left the user's files.
+//! A shared folder's record of the folders in which removed packages have left the user's files.
 //!
-//! The next download of a title takes such a folder over. The folder's name does not say whose it is: `Doom (2)` may be the
+//! The next download of that name takes such a folder over. The folder's name does not say whose it is: `Doom (2)` may be the
 //! second choice for `Doom`, a title of its own, or the user's copy.
 
 use std::collections::BTreeMap;

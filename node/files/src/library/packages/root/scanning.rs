@@ -1,4 +1,7 @@
 //! Scans the folders of a root: all of them at the start and periodically, otherwise only those that have changed.
+//!
+//! A *root* is an open shared folder. A subfolder that the user has created is hashed. A fetched one is only compared with
+//! its *receipt*, the manifest that was saved with its download.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,7 @@
 //! A *snapshot*: the hashed source of a transfer. It is served as a package whose files are read from their original paths.
+//!
+//! Two generated files complete that package. The *version file* names the transfer and its sender. The *link list* has the
+//! links, and the names that a manifest cannot hold.
 
 mod hash_cache;
 mod hashing;
@@ -250,7 +253,7 @@ impl Snapshot {
         })
     }
 
-    /// A placeholder that keeps a transfer on offer until its source can be listed again. It has no file, and is in no catalog.
+    /// A snapshot that keeps a transfer on offer until its source can be listed again. It has no file, and is in no catalog.
     pub(crate) fn placeholder(listing: Listing, settings: SendSettings) -> Result<Self, LibraryError> {
         let unlisted = SendSettings { is_for_all: false, ..settings.clone() };
         let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &SentHashes::default(), &|| true)?;

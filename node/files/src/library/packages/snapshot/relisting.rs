@@ -1,4 +1,4 @@
-//! Lists a source again, for a transfer that is kept on offer.
+//! Lists the source of a transfer again, so that `--keep-offering` sends its current content to nodes that come later.
 
 use banyan_library::Excludes;
 

@@ -1,4 +1,7 @@
 //! Walks a file or folder to make its [`Listing`].
+//!
+//! The listing becomes a package. Links, and names that a package may not have, go into its *link list*; all other entries
+//! are *plain*.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

@@ -1,4 +1,6 @@
 //! Jobs on a package that is already on this node: verifying it, and repairing the files that differ.
+//!
+//! An *audit* compares the files with the saved manifest. The installed files of a package are in its subfolder `local/`.
 
 use std::sync::Arc;
 

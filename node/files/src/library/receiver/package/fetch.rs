@@ -1,5 +1,7 @@
 //! The steps of a job that fetches a package: gets the manifest, opens the download, [fetches the
 //! pieces](crate::library::exchange), and puts the package in place.
+//!
+//! A *root* is an open shared folder. A download is staged in it, and a crash-safe commit then puts the files in place.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

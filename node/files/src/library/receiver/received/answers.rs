@@ -1,4 +1,7 @@
 //! The queries about transfers beyond those of a push, such as for the sender's options: asks and answers them.
+//!
+//! A *transfer* is what `banyan send` sends, and a *received folder* is a receiver's copy of it. Receivers answer these
+//! queries too, so that a node that was offline can catch up without the sender.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

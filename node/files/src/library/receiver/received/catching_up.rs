@@ -1,6 +1,8 @@
 //! Catch-up after an absence: asks the peers which transfers have targeted this node, and fetches the newest from them.
 //!
 //! A node does that automatically for the folders that it has, and only from peers whose own transfers it would accept.
+//!
+//! A *transfer* is what `banyan send` sends, and a *received folder* is a receiver's copy of it.
 
 use std::{
     cmp::Reverse,

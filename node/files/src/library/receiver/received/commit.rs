@@ -1,5 +1,8 @@
 //! The last phase of receiving a transfer: commits the update, delivers to the inbox, runs the on-arrival program, and
 //! records the outcome.
+//!
+//! The update changes a *received folder*, the place in a shared folder that `banyan send` keeps up to date. If the disk is
+//! too small for all new files at once, they are fetched and committed in several *instalments*.
 
 use std::{path::PathBuf, sync::Arc};
 

@@ -1,6 +1,9 @@
 //! Chooses the destination of a transfer at this node from its name and its options, or refuses it.
 //!
 //! A sender can name only places within a library, and outside of its packages.
+//!
+//! A *root* is one shared folder of the library. A *received folder* is a place in it to which something was sent, with the
+//! record of that. Its *top* is its path within the root, and a *part* is a subfolder that was sent by itself.
 
 use std::{path::Path, sync::Arc};
 

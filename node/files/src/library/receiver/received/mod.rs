@@ -1,5 +1,8 @@
-//! The job that receives a transfer: chooses its place, fetches the files that its received folder lacks, and commits the update.
-//! Its [`Reception`](banyan_library::Reception) decides on the order.
+//! The job that receives a *transfer* (what `banyan send` sends): chooses its place, fetches the files that are missing
+//! there, and commits the update. The state machine [`Reception`](banyan_library::Reception) decides on the order.
+//!
+//! The place and the record of what was sent to it are a *received folder*. A *standing* transfer also holds for nodes that
+//! come later, and carries a signed record that says so.
 
 mod answers;
 mod catching_up;

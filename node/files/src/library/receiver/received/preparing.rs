@@ -1,5 +1,8 @@
 //! The preflight of one attempt at a transfer, before anything is written: which files are here already, and which fit on
 //! the disk.
+//!
+//! If the disk is too small for all new files at once, some are deferred to a later *instalment*, after a commit has freed
+//! space.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -58,7 +61,7 @@ impl Progress {
         let whole_bytes = incoming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
         let slack = BLOCK_BYTES * files;
         let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: space_check.is_resumed };
-        // The pointer files are tiny, and come with the last instalment whatever the order of the others is.
+        // The files that point to others are tiny, and come with the last instalment whatever the order of the others is.
         let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
             // Space that is freed on another disk is of no use to the download.

@@ -1,4 +1,7 @@
 //! Hands a finished transfer over to its receivers, from which the nodes that were offline fetch it when they return.
+//!
+//! A replicated record tells them to. That of a *standing* transfer holds for every node that matches, also a new one; that
+//! of an ordinary transfer names the nodes that have missed it.
 
 use std::sync::Arc;
 

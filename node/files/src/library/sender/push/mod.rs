@@ -1,4 +1,7 @@
 //! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
+//!
+//! The targets form a *ring*: each piece is offered to one of them, and the others fetch it from their neighbours. A *round*
+//! serves all targets that lack the package, in *waves* of as many as can be served at a time.
 
 mod late_receivers;
 mod own;
@@ -274,9 +277,9 @@ impl Push {
         }
     }
 
-    /// Offers all pieces at once to the targets in other sites.
+    /// Offers all pieces at once to the targets in other sites, which are behind slow links.
     async fn exempt_far(&self) {
-        // Each survey of saturated links may find a false site, so there is none while the ring keeps up.
+        // A check for saturated links may mistake a busy link for a slow one, so none is made while the ring keeps up.
         let is_keeping_up = self.offers.as_ref().is_some_and(|offers| offers.borrow().is_keeping_up());
         let Some(peers) = self.sender.cx.port.positions(!is_keeping_up).await else { return };
         let ring = self.targets.iter().filter(|(peer, target)| target.is_in_wave() && **peer != self.sender.cx.me);

@@ -1,4 +1,4 @@
-//! The sending node as a target of its own transfer. It has no stream, and no place in the ring.
+//! The sending node as a target of its own transfer. It calls its receiver directly, and forwards no pieces to other targets.
 
 use banyan_library::{Outcome, Place, wire::PushState};
 

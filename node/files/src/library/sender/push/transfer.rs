@@ -1,4 +1,7 @@
 //! The push of a transfer: carries out the steps of its [`Rounds`].
+//!
+//! A *transfer* is what `banyan send` sends. A *round* offers it to the targets that lack it; another follows if the source
+//! changes or more nodes come online.
 
 use std::{
     collections::BTreeSet,

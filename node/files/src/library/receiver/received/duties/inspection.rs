@@ -1,4 +1,5 @@
-//! Compares the duties (the desired state from the transfer records) with the received folders on the disk.
+//! Compares the desired state with the disk. A *duty* is what one replicated transfer record asks of this node: to hold the
+//! files of a standing transfer, to catch up on a missed one, or to delete a withdrawn one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

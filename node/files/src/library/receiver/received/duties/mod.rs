@@ -1,5 +1,9 @@
 //! A reconciliation loop for the transfer records: compares each [`Duty`] with the disk (`inspection`), starts a job
 //! where the two differ (`work`), and raises a problem if that does not help.
+//!
+//! The *transfer records* are a table, replicated on all nodes, of which files belong where: standing transfers (which hold
+//! also for nodes that come later), their withdrawals, and transfers that offline nodes have missed. A *duty* is what one
+//! record asks of this node.
 
 mod inspection;
 mod work;

@@ -1,4 +1,8 @@
-//! One attempt at a duty: fetches a transfer from its other receivers, or deletes a withdrawn one.
+//! One attempt at a *duty* (what a replicated transfer record asks of this node): fetches a transfer from its other
+//! receivers, or deletes a withdrawn one.
+//!
+//! The record has only the hash of the transfer's *description*, its options and file attributes. Any receiver can supply
+//! that.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
