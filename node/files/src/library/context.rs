@@ -17,7 +17,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     error::LibraryError,
-    port::{Asking, LibraryHandle, Port},
+    port::{IncomingStream, LibraryHandle, Port},
 };
 
 /// The library's access to its node. It holds no state of the library.
@@ -55,9 +55,9 @@ impl Context {
         }
     }
 
-    /// The core task's handle, which passes the streams of peers to `asking`.
-    pub(crate) fn handle(&self, asking: mpsc::Sender<Asking>) -> LibraryHandle {
-        LibraryHandle { asking, stop: self.stop.clone(), tasks: self.tasks.clone(), pace: self.pace.clone() }
+    /// The core task's handle, which passes the streams of peers to `incoming`.
+    pub(crate) fn handle(&self, incoming: mpsc::Sender<IncomingStream>) -> LibraryHandle {
+        LibraryHandle { incoming, stop: self.stop.clone(), tasks: self.tasks.clone(), pace: self.pace.clone() }
     }
 
     /// Starts a task on the node's runtime. The library waits for it when it stops.

@@ -55,7 +55,7 @@ use self::{
     exchange::Exchange,
     jobs::{Job, Jobs},
     packages::{Packages, PeerCatalogs},
-    port::{Asking, LibraryHandle, Port},
+    port::{IncomingStream, LibraryHandle, Port},
     receiver::{REQUESTS_MAX, Receiver},
     records::Records,
     sender::Sender,
@@ -63,7 +63,7 @@ use self::{
 pub use self::{
     error::LibraryError,
     jobs::Kind,
-    packages::{FolderState, ID_DIGITS_MIN, Links, Listing, Memory, ReadRequest, Selector, Unread},
+    packages::{FolderState, ID_DIGITS_MIN, Links, Listing, ReadRequest, SavedFolders, Selector, Unread},
     receiver::RemoveRecording,
     records::set_records_aside,
     sender::{Declaration, Order},
@@ -118,8 +118,8 @@ impl Library {
             cx.spawn_background(Box::pin(records.clone().advertise()));
             cx.spawn_background(Box::pin(records.clone().follow_peers()));
 
-            let (asking, asked) = mpsc::channel(INCOMING_STREAMS_MAX);
-            let handle = cx.handle(asking);
+            let (incoming, streams) = mpsc::channel(INCOMING_STREAMS_MAX);
+            let handle = cx.handle(incoming);
             if let Err(failure) = packages.share_at_start(folders).await {
                 handle.stop().await;
                 return Err(failure);
@@ -132,18 +132,18 @@ impl Library {
             }
             sender.resume_transfers();
             let library = Self { cx, jobs, packages, exchange, records, sender, receiver };
-            library.cx.spawn(library.clone().serve(asked));
+            library.cx.spawn(library.clone().serve(streams));
             Ok((library, handle))
         })
     }
 
     /// Serves each stream that a peer opens, until the node stops.
-    async fn serve(self, mut asked: mpsc::Receiver<Asking>) {
+    async fn serve(self, mut streams: mpsc::Receiver<IncomingStream>) {
         let handler = Arc::new(self.clone());
         loop {
             tokio::select! {
                 () = self.cx.stop.cancelled() => return self.packages.release(),
-                Some(asking) = asked.recv() => self.exchange.serve_peer(asking, handler.clone()),
+                Some(incoming) = streams.recv() => self.exchange.serve_peer(incoming, handler.clone()),
             }
         }
     }

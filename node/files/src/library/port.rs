@@ -89,16 +89,16 @@ pub enum LibraryRequest {
     /// Sets the digest of the transfer records in this node's row.
     Records(u64),
     /// An event for the node's user.
-    Tell(Event),
+    Emit(Event),
     /// Establishes the link to a peer, and keeps it open.
     Link(PeerId, LinkReply),
     /// Releases the link to a peer.
-    LetGo(PeerId),
+    ReleaseLink(PeerId),
 }
 
 /// An incoming stream on which a peer sends library requests.
 #[derive(Debug)]
-pub struct Asking {
+pub struct IncomingStream {
     /// The peer that has opened the stream.
     pub peer: PeerId,
     /// The stream.
@@ -110,7 +110,7 @@ pub struct Asking {
 /// The core task's handle to the library.
 #[derive(Debug)]
 pub struct LibraryHandle {
-    pub(super) asking: mpsc::Sender<Asking>,
+    pub(super) incoming: mpsc::Sender<IncomingStream>,
     pub(super) stop: CancellationToken,
     pub(super) tasks: TaskTracker,
     pub(super) pace: SharedPace,
@@ -123,8 +123,8 @@ impl LibraryHandle {
     }
 
     /// Queues a stream that a peer has opened. If the queue is full, the stream is dropped and the peer retries.
-    pub fn enter(&self, asking: Asking) {
-        let _ = self.asking.try_send(asking);
+    pub fn accept(&self, incoming: IncomingStream) {
+        let _ = self.incoming.try_send(incoming);
     }
 
     /// Stops all tasks of the library. Partial downloads are kept, so that they can be resumed.
@@ -206,8 +206,8 @@ impl Port {
     }
 
     /// Sends an event to the node's user. The event is dropped if the request queue is full.
-    pub(crate) fn tell(&self, event: Event) {
-        let _ = self.requests.try_send(LibraryRequest::Tell(event));
+    pub(crate) fn emit(&self, event: Event) {
+        let _ = self.requests.try_send(LibraryRequest::Emit(event));
     }
 
     /// Establishes the link to `peer`, and holds it until it breaks or is released. `None` on failure or timeout.

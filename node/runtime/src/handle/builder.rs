@@ -511,7 +511,7 @@ impl Builder {
     pub fn check(&self) -> Result<(), BuildError> {
         self.addresses()?;
         self.check_key_file()?;
-        let memory = banyan_files::library::Memory::load(self.data_dir.as_deref());
+        let memory = banyan_files::library::SavedFolders::load(self.data_dir.as_deref());
         let folder = |path: &PathBuf| match path.read_dir() {
             Err(_) if memory.expects(path) => Ok(()),
             Ok(_) => Ok(()),

@@ -95,7 +95,7 @@ impl Exchange {
         if reported.replace(inventory.changes) != Some(inventory.changes) {
             let titles = self.packages.merged_titles(&inventory.own);
             let packages = titles.iter().map(|title| title.versions.len() as u64).sum();
-            self.cx.port.tell(Event::LibraryChanged { packages });
+            self.cx.port.emit(Event::LibraryChanged { packages });
         }
     }
 

@@ -402,7 +402,7 @@ impl Job {
             bytes_total: status.bytes_total,
         };
         drop(status);
-        self.cx.port.tell(event);
+        self.cx.port.emit(event);
     }
 
     /// Marks the job as running in `phase`.

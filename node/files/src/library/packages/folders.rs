@@ -141,7 +141,7 @@ impl Holdings {
 
 /// The lists of folders that are saved in the data directory.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct SavedFolders {
     /// `None`: the node has no data directory.
     file: Option<StateFile>,
     lists: Lists,
@@ -156,7 +156,7 @@ struct Lists {
     seen: Vec<PathBuf>,
 }
 
-impl Memory {
+impl SavedFolders {
     /// Loads the lists from `data_dir`. If they are lost, only the configured folders are shared.
     pub fn load(data_dir: Option<&Path>) -> Self {
         let Some(data_dir) = data_dir else { return Self::default() };
@@ -175,13 +175,13 @@ impl Packages {
     /// Shares the configured folders, then the remembered ones. Fails if a configured folder cannot be opened, unless
     /// it is missing and has existed before. The error includes the folder's path.
     pub(crate) async fn share_at_start(self: &Arc<Self>, named: &[PathBuf]) -> Result<(), (PathBuf, LibraryError)> {
-        let mut memory = self.memory.lock().await;
-        let mut lists = memory.lists.clone();
+        let mut saved_folders = self.saved_folders.lock().await;
+        let mut lists = saved_folders.lists.clone();
         lists.seen.clear();
         for given in named {
             let path = absolute(given);
-            let was_seen = memory.lists.seen.contains(&path);
-            let is_late = memory.expects(&path);
+            let was_seen = saved_folders.lists.seen.contains(&path);
+            let is_late = saved_folders.expects(&path);
             let is_open = self.add(&path, is_late).await.map_err(|error| (given.clone(), error))?;
             if (is_open || was_seen) && lists.seen.len() < REMEMBERED_MAX {
                 lists.seen.push(path);
@@ -190,7 +190,7 @@ impl Packages {
         for path in &lists.added {
             self.add(path, true).await.map_err(|error| (path.clone(), error))?;
         }
-        if let Err(error) = self.save_lists(&mut memory, lists).await {
+        if let Err(error) = self.save_lists(&mut saved_folders, lists).await {
             logging::warn!(%error, "cannot save the list of shared folders");
         }
         Ok(())
@@ -198,8 +198,8 @@ impl Packages {
 
     /// Shares an existing folder, now and after restarts. A folder that is already shared is no error.
     pub(crate) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
-        let (mut memory, path) = (self.memory.lock().await, absolute(path));
-        let mut lists = memory.lists.clone();
+        let (mut saved_folders, path) = (self.saved_folders.lock().await, absolute(path));
+        let mut lists = saved_folders.lists.clone();
         if !lists.added.contains(&path) {
             lists.added.push(path.clone());
         }
@@ -209,7 +209,7 @@ impl Packages {
             )));
         }
         self.add(&path, false).await?;
-        if let Err(error) = self.save_lists(&mut memory, lists).await {
+        if let Err(error) = self.save_lists(&mut saved_folders, lists).await {
             logging::warn!(%error, path = %path.display(), "the folder is shared only until the node stops");
         }
         Ok(())
@@ -217,7 +217,7 @@ impl Packages {
 
     /// Stops sharing a folder, and removes it from the saved list.
     pub(crate) async fn unshare(&self, path: &Path) -> Result<(), LibraryError> {
-        let (mut memory, path) = (self.memory.lock().await, absolute(path));
+        let (mut saved_folders, path) = (self.saved_folders.lock().await, absolute(path));
         let resolved = canonical(&path).ok();
         let folder = {
             let mut holdings = lock(&self.holdings);
@@ -232,13 +232,13 @@ impl Packages {
         };
         folder.root.iter().for_each(|root| root.closed_token.cancel());
         self.refresh();
-        let mut lists = memory.lists.clone();
+        let mut lists = saved_folders.lists.clone();
         lists.added.retain(|added| *added != path && !folder.is_at(added, canonical(added).ok().as_deref()));
-        self.save_lists(&mut memory, lists).await
+        self.save_lists(&mut saved_folders, lists).await
     }
 
-    async fn save_lists(&self, memory: &mut Memory, lists: Lists) -> Result<(), LibraryError> {
-        if let Some(file) = memory.file.clone().filter(|_| lists != memory.lists) {
+    async fn save_lists(&self, saved_folders: &mut SavedFolders, lists: Lists) -> Result<(), LibraryError> {
+        if let Some(file) = saved_folders.file.clone().filter(|_| lists != saved_folders.lists) {
             let bytes = serde_json::to_vec_pretty(&lists).map_err(io::Error::from);
             let write = move || {
                 let written = bytes.and_then(|bytes| file.write(&bytes));
@@ -246,7 +246,7 @@ impl Packages {
             };
             self.cx.blocking(write).await?;
         }
-        memory.lists = lists;
+        saved_folders.lists = lists;
         Ok(())
     }
 
@@ -310,7 +310,7 @@ impl Packages {
     /// was deleted, the user may be deleting the whole folder. So the root is recreated only when its files have
     /// stopped changing, or at once if `is_needed` is set.
     pub(crate) async fn check_folders(self: &Arc<Self>, is_needed: bool) {
-        let _alone = self.memory.lock().await;
+        let _alone = self.saved_folders.lock().await;
         for Folder { path, root, id } in self.folders() {
             if let Ok(root) = root {
                 let (at, checked) = (path.clone(), Arc::clone(&root));

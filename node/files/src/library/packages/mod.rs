@@ -47,7 +47,7 @@ pub(crate) use self::{
     snapshot::{Files, SendSettings, SentHashes, Snapshot, hop_on_disk},
 };
 pub use self::{
-    folders::{FolderState, Memory},
+    folders::{FolderState, SavedFolders},
     selector::{ID_DIGITS_MIN, Selector},
     snapshot::{Links, Listing, ReadRequest, Unread},
 };
@@ -60,7 +60,7 @@ pub(crate) struct Packages {
     allow: AllowList,
     holdings: Mutex<Holdings>,
     /// The lock is held while a folder is opened or closed.
-    memory: tokio::sync::Mutex<Memory>,
+    saved_folders: tokio::sync::Mutex<SavedFolders>,
     /// Only the task that fetches catalogs changes these.
     peers: watch::Receiver<PeerCatalogs>,
     opened: mpsc::Sender<OpenedRoot>,
@@ -86,8 +86,8 @@ impl Packages {
         peers: watch::Receiver<PeerCatalogs>,
         opened: mpsc::Sender<OpenedRoot>,
     ) -> Self {
-        let memory = Memory::load(cx.data_dir.as_deref()).into();
-        Self { cx, allow, holdings: Mutex::default(), memory, peers, opened, digest_changed: Notify::new() }
+        let saved_folders = SavedFolders::load(cx.data_dir.as_deref()).into();
+        Self { cx, allow, holdings: Mutex::default(), saved_folders, peers, opened, digest_changed: Notify::new() }
     }
 
     pub(crate) fn inventory(&self) -> Arc<Inventory> {

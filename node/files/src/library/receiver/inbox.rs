@@ -131,8 +131,8 @@ fn is_shared(file: &Path) -> bool {
 }
 
 impl Receiver {
-    /// Puts the received folder at `top` into the inbox, if there is one and the received folder is a single file. A file that was changed
-    /// there is kept as an old copy, unless `overwrite` is set. Blocks.
+    /// Puts the received folder at `top` into the inbox, if there is one and the received folder is a single file. A file
+    /// that was changed there is kept as an old copy, unless `overwrite` is set. Blocks.
     pub(super) fn deliver(
         &self,
         (root, top): (&Arc<Root>, &str),

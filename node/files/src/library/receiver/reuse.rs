@@ -110,7 +110,8 @@ pub(crate) fn fill(
     Ok(())
 }
 
-/// Writes `bytes` as `piece`, and syncs the download if that is due. Returns `false` if they do not match the piece's hash. Blocks.
+/// Writes `bytes` as `piece`, and syncs the download if that is due. Returns `false` if they do not match the piece's hash.
+/// Blocks.
 pub(super) fn write_piece(download: &mut DiskDownload, piece: Piece, bytes: &[u8]) -> Result<bool, TransactionError> {
     match download.write_piece(Instant::now(), piece, bytes) {
         Err(TransactionError::Piece(_)) => return Ok(false),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use banyan_files::library::port::{Asking, LibraryRequest, PeerRow, Rows};
+use banyan_files::library::port::{IncomingStream, LibraryRequest, PeerRow, Rows};
 use banyan_gossip::PeerId;
 use banyan_library::Names;
 use banyan_system::logging;
@@ -36,9 +36,9 @@ impl Core {
             }
             LibraryRequest::Offer(library) => self.mesh.set_library(now, library),
             LibraryRequest::Records(digest) => self.mesh.set_records(now, digest),
-            LibraryRequest::Tell(event) => self.emit(event),
+            LibraryRequest::Emit(event) => self.emit(event),
             LibraryRequest::Link(peer, reply) => self.request_link(peer, Holder::Library, reply),
-            LibraryRequest::LetGo(peer) => self.release_link(&peer, Holder::Library),
+            LibraryRequest::ReleaseLink(peer) => self.release_link(&peer, Holder::Library),
         }
     }
 
@@ -69,6 +69,6 @@ impl Core {
             logging::debug!(%peer, "refused a stream of the library");
             return;
         };
-        self.subsystems.library.enter(Asking { peer, stream, activity: Arc::clone(&link.activity) });
+        self.subsystems.library.accept(IncomingStream { peer, stream, activity: Arc::clone(&link.activity) });
     }
 }

@@ -204,7 +204,7 @@ impl PeerClient {
                     asked
                 }
             };
-            self.exchange.cx.port.send(LibraryRequest::LetGo(self.peer)).await;
+            self.exchange.cx.port.send(LibraryRequest::ReleaseLink(self.peer)).await;
             logging::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
             self.queries.clear();

@@ -25,7 +25,7 @@ use self::{
     upload::Upload,
 };
 use super::Exchange;
-use crate::library::port::Asking;
+use crate::library::port::IncomingStream;
 
 /// Capacity of the queue of responses to a peer, each of at most 256 KiB.
 const ANSWERS_MAX: usize = 16;
@@ -55,7 +55,11 @@ enum SessionError {
 
 impl Exchange {
     /// Serves a peer until its stream ends. Any earlier stream of that peer is closed.
-    pub(crate) fn serve_peer(self: &Arc<Self>, Asking { peer, stream, activity }: Asking, handler: Arc<dyn Handler>) {
+    pub(crate) fn serve_peer(
+        self: &Arc<Self>,
+        IncomingStream { peer, stream, activity }: IncomingStream,
+        handler: Arc<dyn Handler>,
+    ) {
         let (exchange, (session, ended)) = (Arc::clone(self), self.sessions.open(peer, &self.cx.stop));
         self.cx.spawn(async move {
             let (from_peer, to_peer) = stream.split();

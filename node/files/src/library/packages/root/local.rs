@@ -38,8 +38,8 @@ pub(crate) enum Content {
     /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
     /// the files that differ from the receipt.
     Fetched(Arc<Receipt>, Arc<Audit>),
-    /// Received from `banyan send`: plain files, whose record lies outside of the folder. The audit lists those that differ from the record, and
-    /// as `edited` those that a later transfer of a part has replaced or removed.
+    /// Received from `banyan send`: plain files, whose record lies outside of the folder. The audit lists those that differ
+    /// from the record, and as `edited` those that a later transfer of a part has replaced or removed.
     Received(Arc<ReceivedFolder>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),

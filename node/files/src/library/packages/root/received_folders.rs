@@ -74,8 +74,8 @@ impl Root {
         !tops_below(&lock(&self.received_folders), &format!("{top}/")).is_empty()
     }
 
-    /// Deletes the records of the received folders within `outer` that it `overlaps`. Also those of received folders that are gone, if `outer`
-    /// brings their tops back. Blocks.
+    /// Deletes the records of the received folders within `outer` that it `overlaps`. Also those of received folders that are
+    /// gone, if `outer` brings their tops back. Blocks.
     pub(crate) fn forget_received_in(&self, outer: &ReceivedFolder, overlaps: &[String]) -> Result<(), StoreError> {
         let below = format!("{}/", outer.site.top);
         let tops = tops_below(&lock(&self.received_folders), &below);
@@ -89,7 +89,8 @@ impl Root {
         Ok(())
     }
 
-    /// The record of what was sent to `place`: by itself, as a package, or as a part of the nearest received folder above. Blocks.
+    /// The record of what was sent to `place`: by itself, as a package, or as a part of the nearest received folder above.
+    /// Blocks.
     pub(crate) fn sent_to(&self, place: &str) -> Option<Arc<ReceivedFolder>> {
         if let Some(own) = self.received(place).or_else(|| self.former_received(place)) {
             return Some(own);

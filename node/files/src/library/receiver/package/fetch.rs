@@ -141,7 +141,8 @@ impl Receiver {
         self.run_program_for(job, (&root, &folder), result?).await
     }
 
-    /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `bad_sources`.
+    /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in
+    /// `bad_sources`.
     pub(in crate::library::receiver) fn metadata_sources(
         &self,
         job: &Job,

@@ -253,7 +253,8 @@ pub(super) fn received_around(roots: &[Arc<Root>], into: &str) -> Option<Arc<Rec
     inside.rmatch_indices('/').find_map(|(at, _)| roots.iter().find_map(|root| root.received(&inside[..at])))
 }
 
-/// The received folder for transfers called `name` into the folder `into`: at that path, or where this node has fetched one. Blocks.
+/// The received folder for transfers called `name` into the folder `into`: at that path, or where this node has fetched one.
+/// Blocks.
 pub(super) fn held_for(
     roots: &[Arc<Root>],
     name: &str,

@@ -38,7 +38,8 @@ pub(crate) struct SpaceCheck {
 }
 
 impl Progress {
-    /// Chooses the work for `incoming` at `to`, and the files that it leaves out. Fails if the transfer is refused, or cannot fit in any way. Blocks.
+    /// Chooses the work for `incoming` at `to`, and the files that it leaves out. Fails if the transfer is refused, or cannot
+    /// fit in any way. Blocks.
     pub(super) fn next_step(
         &mut self,
         (incoming, to): (&Incoming, &Destination),

@@ -118,7 +118,8 @@ fn unusable(error: &LibraryError) -> Found {
     Found::Settled(DutyState::Failed, Some(error.to_string()))
 }
 
-/// The received folder that holds a standing transfer which `withdrawal` has ended. What an ordinary transfer has put there stays. Blocks.
+/// The received folder that holds a standing transfer which `withdrawal` has ended. What an ordinary transfer has put there
+/// stays. Blocks.
 pub(super) fn withdrawn_received(
     roots: &[Arc<Root>],
     withdrawal: &SignedRecord,
