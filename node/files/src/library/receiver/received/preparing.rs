@@ -62,7 +62,7 @@ impl Progress {
         let whole_bytes = incoming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
         let slack = BLOCK_BYTES * files;
         let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: space_check.is_resumed };
-        // The files that point to others are tiny, and come with the last instalment whatever the order of the others is.
+        // Pointer files (such as `refs/main`, which only names a folder) are tiny, and always come with the last instalment.
         let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
             // Space that is freed on another disk is of no use to the download.
