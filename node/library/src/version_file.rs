@@ -4,9 +4,7 @@ use std::borrow::Cow;
 
 use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use super::path::PackagePath;
-
-/// The default name of the version file.
+/// The name of the version file.
 pub const VERSION_FILE: &str = "version.ini";
 /// Largest version file that is read, in bytes.
 pub const VERSION_FILE_BYTES_MAX: usize = 64 * 1024;
@@ -36,9 +34,6 @@ pub enum TitleError {
     /// The name or version is missing, too long or has control characters.
     #[error("{0} is empty, too long, or has control characters")]
     Field(&'static str),
-    /// The name chosen for the version file is not a valid file name.
-    #[error("the version file {0:?} is not the name of a file in the package's folder")]
-    Name(String),
 }
 
 impl Title {
@@ -123,19 +118,10 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TitleError> {
     if is_malformed { Err(TitleError::Encoding) } else { Ok(text) }
 }
 
-/// Whether `name` equals `version_file`, ignoring ASCII case as Windows does.
+/// Whether `name` is that of the version file, ignoring ASCII case as Windows does.
 #[must_use]
-pub fn is_called(name: &str, version_file: &str) -> bool {
-    name.eq_ignore_ascii_case(version_file)
-}
-
-/// Checks the name of a version file: one file in the package's folder.
-///
-/// # Errors
-/// [`TitleError::Name`] if the name is invalid.
-pub fn check_name(name: &str) -> Result<PackagePath, TitleError> {
-    let path = PackagePath::new(name).ok().filter(|path| path.parts().count() == 1 && !path.is_reserved());
-    path.ok_or_else(|| TitleError::Name(name.chars().take(160).collect()))
+pub fn is_version_file_name(name: &str) -> bool {
+    name.eq_ignore_ascii_case(VERSION_FILE)
 }
 
 #[cfg(test)]
@@ -196,12 +182,6 @@ mod tests {
             assert_eq!(Title::read(damaged, "folder"), Err(TitleError::Encoding), "{damaged:?}");
         }
         assert_eq!(Title::read(b"version=1\x81", "folder"), Err(TitleError::Field("the version")));
-    }
-
-    #[test]
-    fn a_version_file_is_a_file_at_the_root() {
-        assert!(check_name(VERSION_FILE).is_ok());
-        assert!(check_name("a/b").is_err() && check_name("..").is_err() && check_name("local").is_err());
     }
 
     proptest! {

@@ -50,7 +50,7 @@ fn one_process_at_a_time_holds_a_library() {
 #[test]
 fn library_is_locked_by_a_file_that_network_disks_lock_too() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let open = || Library::open(store(&dir), "version.ini", LibraryId([1; 16]));
+    let open = || Library::open(store(&dir), LibraryId([1; 16]));
     let (library, _) = open().expect("opens");
     drop(library);
     // Another machine does not see the lock of the folder.
@@ -188,7 +188,7 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
         let from = FsStore::open(source.path()).expect("opens");
         // Each piece by a process of its own, so to speak.
         for number in 0..manifest.piece_count() {
-            let (library, recovered) = Library::open(store(&dir), "version.ini", LibraryId([1; 16])).expect("opens");
+            let (library, recovered) = Library::open(store(&dir), LibraryId([1; 16])).expect("opens");
             let is_first = number == 0;
             assert_eq!(recovered.done.is_empty(), is_first);
             let mut download = library.download("p", Arc::clone(&manifest)).expect("begins");
@@ -201,7 +201,7 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
             download.write_piece(Instant::now(), Piece(number), &bytes).expect("writes");
             download.checkpoint().expect("saves");
         }
-        let (library, recovered) = Library::open(store(&dir), "version.ini", LibraryId([2; 16])).expect("opens");
+        let (library, recovered) = Library::open(store(&dir), LibraryId([2; 16])).expect("opens");
         assert_eq!(recovered.done, [("p".to_owned(), Recovery::Download(manifest.id()))]);
         let download = library.download("p", Arc::clone(&manifest)).expect("goes on");
         let install: Option<(&dyn banyan_library::unpack::Unpacker, Limits)> =
@@ -215,7 +215,7 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
         let again = scan::scan(library.store(), "p", &mut Index::default(), i128::MAX, |_| true).expect("scans");
         assert_eq!(again.id(), manifest.id());
     }
-    let (library, recovered) = Library::open(store(&dir), "version.ini", LibraryId([3; 16])).expect("opens");
+    let (library, recovered) = Library::open(store(&dir), LibraryId([3; 16])).expect("opens");
     assert!(recovered.done.is_empty() && recovered.failed.is_empty(), "{recovered:?}");
     library.uninstall("p").expect("uninstalls");
     assert!(!dir.path().join("p/local").exists());

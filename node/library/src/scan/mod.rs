@@ -5,7 +5,7 @@ use super::{
     path::{InvalidPath, PackagePath},
     piece::{FileHasher, FileHashes, PIECE_BYTES},
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_all},
-    version_file::{VERSION_FILE, is_called},
+    version_file::{VERSION_FILE, is_version_file_name},
 };
 
 pub mod index;
@@ -85,7 +85,7 @@ pub fn contents<S: Store>(store: &S, dir: &str) -> Result<Contents, ScanError> {
 /// [`ScanError::Link`]: the file is not there.
 pub fn place<S: Store>(store: &S, dir: &str, path: &PackagePath) -> Result<String, ScanError> {
     if path.as_str() == VERSION_FILE
-        && let Some(name) = find_version_file(store, dir, VERSION_FILE)?
+        && let Some(name) = find_version_file(store, dir)?
     {
         return Ok(path_of(dir, &name));
     }
@@ -96,19 +96,19 @@ pub fn place<S: Store>(store: &S, dir: &str, path: &PackagePath) -> Result<Strin
 ///
 /// # Errors
 /// The disk fails.
-pub fn find_version_file<S: Store>(store: &S, dir: &str, version_file: &str) -> Result<Option<String>, StoreError> {
+pub fn find_version_file<S: Store>(store: &S, dir: &str) -> Result<Option<String>, StoreError> {
     let is_file = |name: &str| match store.metadata(&path_of(dir, name)) {
         Err(StoreError::WrongKind(..)) => Ok(false),
         metadata => Ok(metadata?.is_some_and(|metadata| metadata.kind == Kind::File)),
     };
-    if is_file(version_file)? {
-        return Ok(Some(version_file.to_owned()));
+    if is_file(VERSION_FILE)? {
+        return Ok(Some(VERSION_FILE.to_owned()));
     }
     let entries = match store.list(dir) {
         Err(StoreError::NotFound(_) | StoreError::WrongKind(..)) => return Ok(None),
         entries => entries?,
     };
-    let mut alike = entries.into_iter().filter(|entry| entry.nameable && is_called(&entry.name, version_file));
+    let mut alike = entries.into_iter().filter(|entry| entry.nameable && is_version_file_name(&entry.name));
     match (alike.next(), alike.next()) {
         (Some(entry), None) if is_file(&entry.name)? => Ok(Some(entry.name)),
         _ => Ok(None),
@@ -137,7 +137,7 @@ impl<S: Store> Walk<'_, S> {
             return Err(ScanError::TooMuch(self.top.to_owned(), FILES_MAX, "folders"));
         }
         let entries = self.store.list(&place)?;
-        let version_file = if below.is_empty() { find_version_file(self.store, &place, VERSION_FILE)? } else { None };
+        let version_file = if below.is_empty() { find_version_file(self.store, &place)? } else { None };
         let before = (self.contents.files.len(), self.contents.empty_folders.len());
         self.within.push(place.clone());
         for entry in entries {
@@ -391,7 +391,7 @@ mod tests {
         package(&disk);
         let id = scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id();
         disk.rename("p/version.ini", "p/Version.INI").expect("renames");
-        assert_eq!(find_version_file(&disk, "p", VERSION_FILE).expect("looks").as_deref(), Some("Version.INI"));
+        assert_eq!(find_version_file(&disk, "p").expect("looks").as_deref(), Some("Version.INI"));
         assert_eq!(scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id(), id);
         let version_file = PackagePath::new(VERSION_FILE).expect("valid");
         assert_eq!(place(&disk, "p", &version_file).expect("is there"), "p/Version.INI");

@@ -21,7 +21,7 @@ use crate::{
     path::fold,
     scan::KEPT_MANIFEST,
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, parent, path_of, remove_tree, walk},
-    version_file::is_called,
+    version_file::is_version_file_name,
 };
 
 /// Maximum length of a name that gets the suffix `.old`. Most file systems allow 255 bytes.
@@ -49,7 +49,7 @@ pub(super) struct Move<'a> {
     /// The prefix of each path in the report.
     pub(super) report_prefix: &'a str,
     pub(super) stay: KeepRule,
-    pub(super) version_file: &'a str,
+
     /// Whether the folder has a `local/` that is carried over separately.
     pub(super) skips_local: bool,
     /// Whether an earlier attempt may have moved files without syncing the moves.
@@ -262,7 +262,7 @@ impl<S: Store> Carrier<'_, S> {
         let unchanged = written.filter(|old| successor.is_some_and(|new| old.file == new.file));
         let stays = unchanged.is_some_and(|written| match self.what.stay {
             KeepRule::None => false,
-            _ if written.is_edited(found, self.what.version_file) => true,
+            _ if written.is_edited(found) => true,
             KeepRule::Settings => false,
             KeepRule::Undamaged => !is_prefix && !written.is_corrupt(found),
         });
@@ -321,7 +321,7 @@ impl<S: Store> Carrier<'_, S> {
         let found = kind_at(self.what.new, &path)?;
         // An edited version file would make a package of the files that a removal keeps, and so share them.
         let is_reserved = self.what.report_prefix.is_empty()
-            && is_called(&path, self.what.version_file)
+            && is_version_file_name(&path)
             && self.after.files.as_ref().is_some_and(BTreeMap::is_empty);
         if !is_reserved && (found.is_none() || found == suits) {
             return Ok(path);

@@ -14,6 +14,7 @@ use crate::{
         write_new,
     },
     unpack::Unpacked,
+    version_file::VERSION_FILE,
 };
 
 /// The inventory's name in its folder.
@@ -109,10 +110,10 @@ impl Written {
     }
 
     /// Whether this file is a settings file that the user has edited. The caller knows that `found` differs from this entry.
-    pub(super) fn is_edited(&self, found: &Metadata, version_file: &str) -> bool {
+    pub(super) fn is_edited(&self, found: &Metadata) -> bool {
         let path = self.file.path.as_str();
         let is_known = |(_, end): (&str, &str)| SETTINGS.iter().any(|known| end.eq_ignore_ascii_case(known));
-        let is_settings = path != version_file && path.rsplit_once('.').is_some_and(is_known);
+        let is_settings = path != VERSION_FILE && path.rsplit_once('.').is_some_and(is_known);
         is_settings
             && (found.kind == Kind::Other || (found.kind == Kind::File && found.size > 0))
             && !self.is_corrupt(found)
@@ -307,7 +308,7 @@ impl<S: Store> Library<S> {
                 }
             };
             if !is_intact {
-                let is_edited = latest.as_ref().unwrap_or(written).is_edited(&found, &self.version_file);
+                let is_edited = latest.as_ref().unwrap_or(written).is_edited(&found);
                 if is_edited { &mut audit.edited } else { &mut audit.changed }.push(name.to_owned());
             }
             learned.extend(latest.map(|latest| (index, latest)));

@@ -87,12 +87,11 @@ pub use {
 
 use super::{
     manifest::PackageId,
-    path::InvalidPath,
     piece::PieceError,
     scan::find_version_file,
     store::{Store, StoreError},
     unpack::UnpackError,
-    version_file::{self, TitleError},
+    version_file::VERSION_FILE,
 };
 use layout::{Area, Work};
 
@@ -126,8 +125,8 @@ pub enum TransactionError {
     #[error("{0}: not made by this library, so it is left alone; move it away first")]
     NotOwned(String),
     /// The manifest lacks the version file, or the version file is too large.
-    #[error("the package has no valid {0}")]
-    NoVersionFile(String),
+    #[error("the package has no valid {VERSION_FILE}")]
+    NoVersionFile,
     /// The download is incomplete: this many pieces are missing.
     #[error("{0} pieces are missing")]
     Incomplete(u32),
@@ -151,12 +150,6 @@ pub enum TransactionError {
     /// The operation was cancelled, and nothing has changed.
     #[error("cancelled")]
     Cancelled,
-    /// The version file's name is not valid.
-    #[error(transparent)]
-    VersionFile(#[from] TitleError),
-    /// A path is not valid.
-    #[error(transparent)]
-    Path(#[from] InvalidPath),
     /// The bytes fail verification against the piece's size or hash.
     #[error(transparent)]
     Piece(#[from] PieceError),
@@ -183,7 +176,7 @@ impl From<UnpackError> for TransactionError {
 pub struct Library<S> {
     store: S,
     id: LibraryId,
-    version_file: String,
+
     read_only: Option<String>,
     /// The running operation of each package.
     claims: Mutex<BTreeMap<String, &'static str>>,
@@ -207,8 +200,7 @@ impl<S: Store> Library<S> {
     /// # Errors
     /// The folder `.banyan` is not a library's, another process has it open, or the disk fails. Failures to recover
     /// single packages are listed in [`Recovered`].
-    pub fn open(store: S, version_file: &str, id: LibraryId) -> Result<(Arc<Self>, Recovered), TransactionError> {
-        version_file::check_name(version_file)?;
+    pub fn open(store: S, id: LibraryId) -> Result<(Arc<Self>, Recovered), TransactionError> {
         let owned = match store.read_only() {
             Some(reason) => Err(reason),
             None => match layout::own(&store, id) {
@@ -220,14 +212,7 @@ impl<S: Store> Library<S> {
             Ok(id) => (id, None),
             Err(reason) => (layout::owner(&store).ok().flatten().unwrap_or(id), Some(reason)),
         };
-        let library = Self {
-            store,
-            id,
-            version_file: version_file.to_owned(),
-            read_only,
-            claims: Mutex::default(),
-            audits: Mutex::default(),
-        };
+        let library = Self { store, id, read_only, claims: Mutex::default(), audits: Mutex::default() };
         let recovered = if library.read_only.is_none() { library.recover()? } else { Recovered::default() };
         Ok((Arc::new(library), recovered))
     }
@@ -252,7 +237,7 @@ impl<S: Store> Library<S> {
         if self.is_complete(name)? {
             return Ok(Some(name.to_owned()));
         }
-        if let Some(old) = self.old_folder_place(Area::Get, name)?
+        if let Some(old) = self.old_folder_place(name)?
             && self.is_complete(&old)?
         {
             return Ok(Some(old));
@@ -262,12 +247,11 @@ impl<S: Store> Library<S> {
     }
 
     /// The temporary location of the old folder during a replacement. `None` if nothing is being replaced.
-    fn old_folder_place(&self, area: Area, name: &str) -> Result<Option<String>, TransactionError> {
-        let work = Work::new(area, name);
-        let target = if area == Area::Get { intent::Target::Package } else { intent::Target::Installed };
+    fn old_folder_place(&self, name: &str) -> Result<Option<String>, TransactionError> {
+        let work = Work::new(Area::Get, name);
         let intent = intent::read(&self.store, &work.intent())?;
         // Once `new/` has moved into place, `old/` is being removed and must not be used.
-        let replaces = intent.is_some_and(|intent| intent.is_replacement_of(target))
+        let replaces = intent.is_some_and(|intent| intent.is_replacement_of(intent::Target::Package))
             && self.store.metadata(&work.fresh())?.is_some()
             && self.store.metadata(&work.old())?.is_some();
         Ok(replaces.then(|| work.old()))
@@ -298,7 +282,7 @@ impl<S: Store> Library<S> {
     }
 
     fn is_complete(&self, dir: &str) -> Result<bool, StoreError> {
-        Ok(find_version_file(&self.store, dir, &self.version_file)?.is_some())
+        Ok(find_version_file(&self.store, dir)?.is_some())
     }
 
     /// Locks a package, and finishes or rolls back any interrupted operation on it.

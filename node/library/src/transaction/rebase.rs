@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Area, Library, TransactionError, Work, layout};
+use super::{Area, Library, TransactionError, Work, download::is_version_file, layout};
 use crate::{
     journal,
     manifest::Manifest,
     piece::Piece,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree, replace_file, sync_dirs, walk},
+    version_file::VERSION_FILE,
 };
 
 impl<S: Store> Library<S> {
@@ -24,12 +25,12 @@ impl<S: Store> Library<S> {
         let have = journal::read(old.id(), old.piece_count(), &journal);
         let new = work.fresh();
         // Remove the leftovers of an attempt to commit the old version.
-        for own in [layout::INSTALLED_DIR, layout::STAGED_VERSION_FILE, &self.version_file] {
+        for own in [layout::INSTALLED_DIR, layout::STAGED_VERSION_FILE, VERSION_FILE] {
             remove_tree(store, &path_of(&new, own))?;
         }
         remove_tree(store, &work.attributes())?;
         let mut kept = BTreeSet::new();
-        for (index, file) in old.files().iter().enumerate().filter(|(_, file)| !self.is_version_file(file)) {
+        for (index, file) in old.files().iter().enumerate().filter(|(_, file)| !is_version_file(file)) {
             let same = manifest.files().binary_search_by(|other| other.path.cmp(&file.path)).ok();
             let same = same.filter(|same| manifest.files()[*same].root == file.root && file.size > 0);
             match same {

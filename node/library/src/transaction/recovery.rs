@@ -10,7 +10,7 @@ use super::{
 use crate::{
     manifest::{MANIFEST_BYTES_MAX, PackageId},
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
-    version_file::VERSION_FILE_BYTES_MAX,
+    version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
 
 /// The interrupted operations found at start-up.
@@ -145,7 +145,7 @@ impl<S: Store> Library<S> {
         each: &mut dyn FnMut(Move<'_>) -> Result<(), StoreError>,
     ) -> Result<(), TransactionError> {
         let is_sent = || {
-            let text = read_all(&self.store, &path_of(new, &self.version_file), VERSION_FILE_BYTES_MAX as u64)?;
+            let text = read_all(&self.store, &path_of(new, VERSION_FILE), VERSION_FILE_BYTES_MAX as u64)?;
             Ok::<_, StoreError>(text.is_some_and(|text| legacy::is_version_file(&text)))
         };
         let (in_package, in_local) = if intent.old == intent.new || (intent.target == Target::Package && is_sent()?) {
@@ -159,9 +159,8 @@ impl<S: Store> Library<S> {
         });
         let is_folder = |dir| Ok::<_, StoreError>(self.store.metadata(dir)?.is_some_and(|it| it.kind == Kind::Dir));
         let has_local = is_folder(&old_local)? && is_folder(&new_local)?;
-        let version_file = &*self.version_file;
-        let package =
-            Move { old, new, report_prefix: "", stay: in_package, version_file, skips_local: has_local, again };
+
+        let package = Move { old, new, report_prefix: "", stay: in_package, skips_local: has_local, again };
         if intent.target == Target::Package {
             carry::remove_links(&self.store, old)?;
             each(package)?;
@@ -187,16 +186,8 @@ impl<S: Store> Library<S> {
             return Ok(());
         }
         let report_prefix = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
-        let (new, version_file) = (&*work.fresh(), &*self.version_file);
-        let stray = Move {
-            old: target,
-            new,
-            report_prefix,
-            stay: KeepRule::None,
-            version_file,
-            skips_local: false,
-            again: true,
-        };
+        let new = &work.fresh();
+        let stray = Move { old: target, new, report_prefix, stay: KeepRule::None, skips_local: false, again: true };
         carry::carry_over(&self.store, stray, report)?;
         remove_tree(&self.store, target)?;
         Ok(self.store.sync_dir(parent(target))?)

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Audit, Library, TransactionError, Work,
+    download::is_version_file,
     inventory::{self, Written},
 };
 use crate::{
@@ -43,7 +44,7 @@ impl<S: Store> Library<S> {
             let file = &manifest.files()[index];
             let is_same = receipt.manifest.file(path) == Some(file) && before.get(path) == after.get(path);
             if is_same
-                && !self.is_version_file(file)
+                && !is_version_file(file)
                 && let Some(found) = inventory::look(&self.store, &path_of(name, path.as_str()))?
                 && written.matches(&found) != Some(false)
                 && (found.executable || file.mode != MODE_PROGRAM)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Download;
+use super::{Download, check_version_file};
 use crate::{
     attributes::Attributes,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX},
@@ -30,7 +30,7 @@ impl<S: Store> Library<S> {
         (site, unfetched): (&Site, &Unfetched),
     ) -> Result<Download<S>, TransactionError> {
         let claim = self.claim(name, "a download")?;
-        self.check_version_file(&manifest)?;
+        check_version_file(&manifest)?;
         self.open_download(claim, manifest, Some((site, unfetched)))
     }
 

@@ -26,7 +26,7 @@ use crate::{
         replace_file, sync_dirs, write_new,
     },
     unpack::{Limits, StoreSource, Unpacker},
-    version_file::{Title, VERSION_FILE_BYTES_MAX},
+    version_file::{Title, VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
 
 /// A running download. Dropping it pauses it; [`Library::download`] then resumes it from the journal.
@@ -69,6 +69,17 @@ fn is_made_late(file: &FileEntry) -> bool {
     piece::count(file.size) == 1 && file.path.as_str().is_ascii() && !file.path.is_foreign_to_windows()
 }
 
+fn check_version_file(manifest: &Manifest) -> Result<(), TransactionError> {
+    if !manifest.files().iter().any(|file| is_version_file(file) && file.size <= VERSION_FILE_BYTES_MAX as u64) {
+        return Err(TransactionError::NoVersionFile);
+    }
+    Ok(())
+}
+
+pub(super) fn is_version_file(file: &FileEntry) -> bool {
+    file.path.as_str() == VERSION_FILE
+}
+
 impl<S: Store> Library<S> {
     /// Starts a download, or resumes it from its journal.
     ///
@@ -82,17 +93,9 @@ impl<S: Store> Library<S> {
         if claim.finished.iter().any(is_this) && self.is_complete(name)? {
             return Err(TransactionError::InPlace(name.to_owned()));
         }
-        self.check_version_file(&manifest)?;
+        check_version_file(&manifest)?;
         self.package_or_foreign(name)?;
         self.open_download(claim, manifest, None)
-    }
-
-    fn check_version_file(&self, manifest: &Manifest) -> Result<(), TransactionError> {
-        if !manifest.files().iter().any(|file| self.is_version_file(file) && file.size <= VERSION_FILE_BYTES_MAX as u64)
-        {
-            return Err(TransactionError::NoVersionFile(self.version_file.clone()));
-        }
-        Ok(())
     }
 
     fn open_download(
@@ -166,7 +169,7 @@ impl<S: Store> Library<S> {
     #[must_use]
     pub fn staged(&self, name: &str, file: &FileEntry) -> String {
         let fresh = Work::new(Area::Get, name).fresh();
-        path_of(&fresh, if self.is_version_file(file) { layout::STAGED_VERSION_FILE } else { file.path.as_str() })
+        path_of(&fresh, if is_version_file(file) { layout::STAGED_VERSION_FILE } else { file.path.as_str() })
     }
 
     /// Makes the folder `new` as private as the user has made the folder `name`, which it is to replace.
@@ -180,10 +183,6 @@ impl<S: Store> Library<S> {
             self.store.restrict(new, mode)?;
         }
         Ok(())
-    }
-
-    pub(super) fn is_version_file(&self, file: &FileEntry) -> bool {
-        file.path.as_str() == self.version_file
     }
 }
 
@@ -349,7 +348,7 @@ impl<S: Store> Download<S> {
             write_new(store, &kept, &self.manifest.encode())?;
         }
         self.sync_dirs()?;
-        let version_file = path_of(&new, &library.version_file);
+        let version_file = path_of(&new, VERSION_FILE);
         store.rename(&path_of(&new, layout::STAGED_VERSION_FILE), &version_file)?;
         let text = read_all(store, &version_file, VERSION_FILE_BYTES_MAX as u64)?.unwrap_or_default();
         let receipt = Receipt {
@@ -409,13 +408,13 @@ impl<S: Store> Download<S> {
         let (store, journal) = (&self.claim.library.store, self.work.journal());
         let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
         let mut have = journal::read(package, pieces, &text);
-        let (new, version_file) = (self.work.fresh(), &self.claim.library.version_file);
+        let new = self.work.fresh();
         let is_fresh = store.metadata(&new)?.is_none();
         if let Some((site, unfetched)) = received {
             self.stage_folders(site, unfetched)?;
         }
         create_dirs(store, &new)?;
-        let (staged, in_place) = (path_of(&new, layout::STAGED_VERSION_FILE), path_of(&new, version_file));
+        let (staged, in_place) = (path_of(&new, layout::STAGED_VERSION_FILE), path_of(&new, VERSION_FILE));
         if store.metadata(&in_place)?.is_some() {
             // A commit was interrupted before its intent was written.
             store.rename(&in_place, &staged)?;
@@ -460,7 +459,7 @@ impl<S: Store> Download<S> {
                     have.remove(Piece(piece));
                 }
             }
-            let is_version_file = self.claim.library.is_version_file(entry);
+            let is_version_file = is_version_file(entry);
             if metadata.is_none() && is_made_late(entry) && !is_version_file {
                 self.unmade.insert(index);
                 continue;

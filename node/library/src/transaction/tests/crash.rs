@@ -91,7 +91,7 @@ impl World {
     }
 
     fn run(&self, disk: &SimStore, saved: &mut Vec<Piece>) -> Result<(), TransactionError> {
-        let (library, recovered) = Library::open(disk.clone(), "version.ini", ID)?;
+        let (library, recovered) = Library::open(disk.clone(), ID)?;
         if let Some((_, error)) = recovered.failed.into_iter().next() {
             return Err(error);
         }
@@ -223,7 +223,7 @@ impl World {
             let interrupted = disk.fork();
             let first = interrupted.operations();
             interrupted.plan(Fault { at: first + at, what: What::StopAfter });
-            let opened = Library::open(interrupted.clone(), "version.ini", ID);
+            let opened = Library::open(interrupted.clone(), ID);
             assert!(self.is_allowed(self.look(&interrupted)), "{context:?}: within the recovery, {at}");
             for keep in [Keep::None, Keep::All, Keep::Random(at)] {
                 points += 1;

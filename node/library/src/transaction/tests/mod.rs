@@ -87,7 +87,7 @@ impl Library<SimStore> {
 }
 
 fn open(disk: &SimStore) -> Arc<Library<SimStore>> {
-    let (library, recovered) = Library::open(disk.clone(), "version.ini", ID).expect("opens");
+    let (library, recovered) = Library::open(disk.clone(), ID).expect("opens");
     assert!(recovered.failed.is_empty(), "{recovered:?}");
     library
 }

@@ -102,7 +102,7 @@ fn folder_that_is_no_librarys_is_left_alone() {
         let disk = SimStore::new();
         create_dirs(&disk, ".banyan").expect("makes");
         write_new(&disk, path, bytes).expect("writes");
-        let outcome = Library::open(disk.clone(), "version.ini", ID);
+        let outcome = Library::open(disk.clone(), ID);
         assert!(matches!(outcome, Err(TransactionError::NotOwned(_))), "{path}");
         assert_eq!(read_all(&disk, path, 99).expect("reads").as_deref(), Some(bytes));
     }
@@ -112,7 +112,7 @@ fn folder_that_is_no_librarys_is_left_alone() {
 fn library_keeps_its_number() {
     let disk = SimStore::new();
     open(&disk);
-    let (library, _) = Library::open(disk, "version.ini", LibraryId([9; 16])).expect("opens");
+    let (library, _) = Library::open(disk, LibraryId([9; 16])).expect("opens");
     assert_eq!(library.id, ID);
 }
 
@@ -129,7 +129,7 @@ fn package_put_in_the_way_of_a_decision_stays() {
     intent::write(&disk, &work.intent(), &intent).expect("writes");
     create_dirs(&disk, "p").expect("makes");
     write_new(&disk, "p/version.ini", b"mine").expect("writes");
-    let (_, recovered) = Library::open(disk.clone(), "version.ini", ID).expect("opens");
+    let (_, recovered) = Library::open(disk.clone(), ID).expect("opens");
     assert!(matches!(recovered.failed[..], [(_, TransactionError::NotOwned(_))]), "{recovered:?}");
     assert_eq!(read_all(&disk, "p/version.ini", 99).expect("reads").as_deref(), Some(&b"mine"[..]));
     disk.rename("p", "q").expect("moves it away");

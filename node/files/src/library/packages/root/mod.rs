@@ -141,8 +141,7 @@ impl Root {
             std::io::ErrorKind::WouldBlock => bad("another process has it open".to_owned()),
             _ => bad(error.to_string()),
         })?;
-        let (library, recovered) =
-            DiskLibrary::open(store, VERSION_FILE, id).map_err(|error| bad(error.to_string()))?;
+        let (library, recovered) = DiskLibrary::open(store, id).map_err(|error| bad(error.to_string()))?;
         let index = Index::load(library.store(), INDEX_FILE).unwrap_or_default();
         let sources = SOURCES.load(&library, &path).unwrap_or_default();
         for (folder, error) in &recovered.failed {

@@ -11,7 +11,7 @@ use banyan_library::{
     scan::find_version_file,
     store::{Store, StoreError},
     transaction::{Audit, TransactionError},
-    version_file::{Title, VERSION_FILE},
+    version_file::Title,
 };
 use banyan_system::{lock, logging};
 
@@ -44,7 +44,7 @@ impl Root {
         if self.library.owned(top).is_ok_and(|owned| owned.is_some()) {
             return None;
         }
-        let has_users_version_file = find_version_file(self.library.store(), top, VERSION_FILE)
+        let has_users_version_file = find_version_file(self.library.store(), top)
             .is_ok_and(|found| found.is_some_and(|name| !received.has(&name)));
         if has_users_version_file {
             let Audit { missing, changed, .. } = self.library.audit_received(&received).ok()?;

@@ -16,7 +16,7 @@ use banyan_library::{
     scan::{self, Contents, Index, ScanError},
     store::{Kind, Store, StoreError, path_of, read_all},
     transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError},
-    version_file::{Title, TitleError, VERSION_FILE, VERSION_FILE_BYTES_MAX, is_called},
+    version_file::{Title, TitleError, VERSION_FILE, VERSION_FILE_BYTES_MAX, is_version_file_name},
 };
 use banyan_system::{lock, logging};
 
@@ -374,7 +374,7 @@ impl Root {
 
     pub(crate) fn title(&self, dir: &str, folder: &str) -> Result<Option<Title>, ReadError> {
         let store = self.library.store();
-        let Some(version_file) = scan::find_version_file(store, dir, VERSION_FILE)? else { return Ok(None) };
+        let Some(version_file) = scan::find_version_file(store, dir)? else { return Ok(None) };
         let text = read_all(store, &path_of(dir, &version_file), VERSION_FILE_BYTES_MAX as u64)?;
         Ok(text.map(|text| Title::read(&text, folder)).transpose()?)
     }
@@ -426,8 +426,8 @@ impl Root {
             _ => match self.packages().get(*folder).map(|local| &local.content) {
                 Some(Content::Fetched(receipt, _)) if has_path(&receipt.manifest, &inside.join("/")) => Change::Final,
                 Some(Content::Fetched(..) | Content::Unknown(_)) => return,
-                Some(Content::Received(..)) if !matches!(inside, [name] if is_called(name, VERSION_FILE)) => return,
-                _ if matches!(inside, [name] if is_called(name, VERSION_FILE)) => Change::Final,
+                Some(Content::Received(..)) if !matches!(inside, [name] if is_version_file_name(name)) => return,
+                _ if matches!(inside, [name] if is_version_file_name(name)) => Change::Final,
                 _ => Change::Partial,
             },
         };

@@ -12,7 +12,7 @@ use banyan_library::{
     Inner, ReceivedFolder, SUPERSEDED, Sender, Site, Unfetched, fold,
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     store::{Kind, Store, parts, path_of},
-    version_file::{VERSION_FILE, is_called},
+    version_file::is_version_file_name,
 };
 use banyan_system::platform::files::canonical;
 
@@ -326,7 +326,7 @@ fn is_open_to_senders(top: &str) -> bool {
         fold(name).starts_with(OWN_PREFIX)
             || (name.contains('~') && PackagePath::new(name).is_ok_and(|path| path.is_foreign_to_windows()))
     };
-    !names.iter().any(is_own) && !matches!(names[..], [_, name] if is_called(name, VERSION_FILE))
+    !names.iter().any(is_own) && !matches!(names[..], [_, name] if is_version_file_name(name))
 }
 
 #[cfg(test)]
