@@ -40,13 +40,13 @@ pub struct Attributes {
     pub(crate) top_mode: Option<u32>,
     /// Whether a transfer was for all nodes, so that its receivers may list it in their catalogs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) for_all: bool,
+    pub for_all: bool,
     /// Whether a transfer is a single file, and not a folder with one file in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) single_file: bool,
-    /// For a transfer with sparse files: the space that all files take on the sender's disk, in bytes.
+    pub single_file: bool,
+    /// For a transfer with sparse files: the space that all files take on the sender's disk, in bytes. Only a hint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) stored_bytes: Option<u64>,
+    pub stored_bytes: Option<u64>,
     /// For a transfer from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
     pub(crate) exact_files: Vec<u8>,
@@ -55,20 +55,20 @@ pub struct Attributes {
     pub(crate) exact_entries: Vec<(String, u32, i64)>,
     /// The terms of a transfer. Some stored transfers have none: see `transaction::legacy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) terms: Option<Terms>,
+    pub terms: Option<Terms>,
     /// Whether a sent folder lies one level deep in its package, because it contains names that are reserved in packages.
     #[serde(default, rename = "n", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) nested: bool,
+    pub nested: bool,
     /// Whether the sender has [`TransferOptions`], which a receiver must fetch before it continues.
     #[serde(default, rename = "w", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_options: bool,
+    pub has_options: bool,
     /// The sender's options. The receiver saves them here until the transfer is in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "wishes")]
-    pub(crate) options: Option<TransferOptions>,
+    pub options: Option<TransferOptions>,
     /// Set by the receiver of a transfer: whether these attributes came directly from the node that pushed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) pushed: bool,
+    pub pushed: bool,
     /// Set by the receiver of a transfer, in its receipt: what the transfer has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changes: Option<Changes>,
@@ -180,28 +180,10 @@ impl Attributes {
         Self { terms: Some(terms), has_options: true, ..self }
     }
 
-    /// Whether the sender has options, which the receiver has to ask for.
-    #[must_use]
-    pub const fn has_options(&self) -> bool {
-        self.has_options
-    }
-
     /// Adds the options received from the sender.
     #[must_use]
     pub fn with_options(self, options: TransferOptions) -> Self {
         Self { options: Some(options), ..self }
-    }
-
-    /// The options received from the sender.
-    #[must_use]
-    pub const fn options(&self) -> Option<&TransferOptions> {
-        self.options.as_ref()
-    }
-
-    /// Sets whether a sent folder lies one level deep in its package.
-    #[must_use]
-    pub fn with_nested(self, nested: bool) -> Self {
-        Self { nested, ..self }
     }
 
     /// The path in its package of the file or folder that was sent as `name`.
@@ -215,12 +197,6 @@ impl Attributes {
     #[must_use]
     pub fn changes_of(&self, repeat: &Self) -> Option<Changes> {
         if self.terms.is_some() && self.terms == repeat.terms { self.changes } else { None }
-    }
-
-    /// The sender's terms, if it has named any.
-    #[must_use]
-    pub const fn terms(&self) -> Option<Terms> {
-        self.terms
     }
 
     /// What a receiver of the transfer may remove.
@@ -239,42 +215,6 @@ impl Attributes {
     #[must_use]
     pub fn into_relayed(self) -> Self {
         Self { pushed: false, changes: None, has_options: false, options: None, ..self }
-    }
-
-    /// Whether this node has the attributes from the node that pushed the transfer.
-    #[must_use]
-    pub const fn was_pushed(&self) -> bool {
-        self.pushed
-    }
-
-    /// Whether a transfer was for all nodes.
-    #[must_use]
-    pub const fn is_for_all(&self) -> bool {
-        self.for_all
-    }
-
-    /// Sets whether a transfer is a single file.
-    #[must_use]
-    pub fn with_single_file(self, single_file: bool) -> Self {
-        Self { single_file, ..self }
-    }
-
-    /// Whether a transfer is a single file.
-    #[must_use]
-    pub const fn is_single_file(&self) -> bool {
-        self.single_file
-    }
-
-    /// Sets the space that the files of a transfer take on the sender's disk, if that is less than their size.
-    #[must_use]
-    pub fn with_stored_bytes(self, stored_bytes: Option<u64>) -> Self {
-        Self { stored_bytes, ..self }
-    }
-
-    /// The space that the files of a transfer take on the sender's disk, if that is less than their size. Only a hint.
-    #[must_use]
-    pub const fn stored_bytes(&self) -> Option<u64> {
-        self.stored_bytes
     }
 
     /// Whether `other` differs at most in what belongs to one command: its serial, and what it may remove.
@@ -384,9 +324,8 @@ mod tests {
         let manifest = manifest.expect("valid");
         let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
         let private = folders.iter().chain(&[""]).map(|path| ((*path).to_owned(), 0o700));
-        let plain = Attributes::of_transfer([Some((i64::MAX, 0o400))].into_iter(), private.clone(), true)
-            .with_single_file(true)
-            .with_stored_bytes(Some(u64::MAX));
+        let plain = Attributes::of_transfer([Some((i64::MAX, 0o400))].into_iter(), private.clone(), true);
+        let plain = Attributes { single_file: true, stored_bytes: Some(u64::MAX), ..plain };
         let entries = private.map(|(path, mode)| (path, mode, i64::MAX)).collect();
         let exact = plain.with_exact(&manifest, [0o400].into_iter(), entries);
         assert_eq!(Attributes::decode(&exact.encode(), &manifest).map(|it| it.exact_entries.len()), Some(21));
@@ -400,14 +339,12 @@ mod tests {
             // The version file has neither date nor mode.
             let files = (0..=count).map(|number| (number > 0).then_some((i64::MAX, 0o400)));
             let folders = (0..=count).map(|number| number.to_string()).chain([String::new()]);
-            let attributes = Attributes::of_transfer(files, folders.map(|path| (path, 0o700)), true)
-                .with_single_file(true)
-                .with_nested(true)
-                .with_stored_bytes(Some(u64::MAX))
+            let attributes = Attributes::of_transfer(files, folders.map(|path| (path, 0o700)), true);
+            let attributes = Attributes { single_file: true, nested: true, stored_bytes: Some(u64::MAX), ..attributes }
                 .with_terms(Terms { removal: Removal::Allowed, source: u64::MAX, serial: u32::MAX });
             assert!(attributes.encode().len() <= Attributes::bytes_max(&manifest), "{count}");
             let passed_on = attributes.into_pushed().into_relayed();
-            assert_eq!((passed_on.removal(), passed_on.was_pushed()), (Removal::Allowed, false));
+            assert_eq!((passed_on.removal(), passed_on.pushed), (Removal::Allowed, false));
         }
     }
 

@@ -118,7 +118,7 @@ impl Held {
             Self::Partial(partial) => partial.attributes.as_ref(),
             Self::Sent(snapshot) => Some(&snapshot.attributes),
         };
-        attributes.is_some_and(|it| it.is_for_all() || it.options().is_some_and(|options| !options.record.is_empty()))
+        attributes.is_some_and(|it| it.for_all || it.options.as_ref().is_some_and(|options| !options.record.is_empty()))
     }
 
     pub(crate) fn pieces(&self) -> PieceSet {

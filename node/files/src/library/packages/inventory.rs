@@ -88,10 +88,8 @@ impl Inventory {
         };
         let unlisted: BTreeSet<PackageId> = offered.iter().filter(|it| is_unlisted(it)).map(|it| it.package).collect();
         offered.retain(|entry| !unlisted.contains(&entry.package));
-        let snapshots = holdings
-            .snapshots
-            .values()
-            .filter(|it| it.attributes.is_for_all() && !held.contains_key(&it.manifest.id()));
+        let snapshots =
+            holdings.snapshots.values().filter(|it| it.attributes.for_all && !held.contains_key(&it.manifest.id()));
         offered.extend(
             snapshots.map(|snapshot| Entry::new(&snapshot.manifest, snapshot.transfer_name.title(), Holding::Complete)),
         );

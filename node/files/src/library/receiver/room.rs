@@ -22,8 +22,7 @@ pub(crate) fn check(
     may_insist: bool,
 ) -> Result<(), LibraryError> {
     let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
-    let needed =
-        needed_bytes(manifest, unchanged).min(attributes.and_then(Attributes::stored_bytes).unwrap_or(u64::MAX));
+    let needed = needed_bytes(manifest, unchanged).min(attributes.and_then(|it| it.stored_bytes).unwrap_or(u64::MAX));
     if needed <= free { Ok(()) } else { refuse(root, manifest.id(), (needed, free), may_insist) }
 }
 

@@ -95,7 +95,7 @@ fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Att
         return true;
     }
     let none = TransferOptions::default();
-    let options = attributes.options().unwrap_or(&none);
+    let options = attributes.options.as_ref().unwrap_or(&none);
     attributes.removal() == Removal::Allowed
         && options.unread().next().is_none()
         && !is_spared(site, (options, &attributes.source_in_package(&options.name)), path, false)

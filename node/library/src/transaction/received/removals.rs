@@ -15,7 +15,7 @@ impl<S: Store> Planner<'_, S> {
     /// Decides on each entry of the record that the transfer with `receipt` lacks.
     pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
         let Some(received) = self.look.earlier else { return Ok(()) };
-        let is_repair = !attributes.was_pushed() && received.receipt.manifest == receipt.manifest;
+        let is_repair = !attributes.pushed && received.receipt.manifest == receipt.manifest;
         let name = &self.options.name;
         let source = received.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
         // Report excluded files only once. A record without a name has no stored patterns, and skipped paths are reported anyway.

@@ -10,7 +10,6 @@ use super::{
     tree::{Rights, Wanted},
 };
 use crate::{
-    attributes::Attributes,
     changes::Item,
     store::{Kind, Status, Store, StoreError},
     transaction::modified_ns,
@@ -136,7 +135,7 @@ impl<S: Store> Run<'_, S> {
             return Ok(());
         }
         // The node has linked a single file into the inbox, from where the user may have taken it and made it private.
-        let is_single = self.received.receipt.attributes.as_ref().is_some_and(Attributes::is_single_file);
+        let is_single = self.received.receipt.attributes.as_ref().is_some_and(|it| it.single_file);
         let mut inode = found.inode;
         if is_single && is_linked && found.kind == Kind::File && right & !mode & 0o077 != 0 {
             inode = self.detach(path, wanted)?;

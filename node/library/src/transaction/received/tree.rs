@@ -177,7 +177,7 @@ impl Tree {
         for (path, mode, modified_ns) in &attributes.exact_entries {
             let Some(wanted) = self.other_than_file(site, path) else { continue };
             wanted.modified_ns = Some(*modified_ns);
-            if attributes.was_pushed() {
+            if attributes.pushed {
                 wanted.rights = Rights::Exact(mode & MODE_BITS);
             } else if is_private(*mode) {
                 wanted.rights = Rights::Rough { is_program: None, private: Some(*mode) };
@@ -226,7 +226,7 @@ pub(super) fn files(receipt: &Receipt, attributes: &Attributes) -> Vec<Wanted> {
     let mut files = Vec::new();
     for (index, file) in receipt.manifest.files().iter().enumerate() {
         let rights = match exact.next().flatten() {
-            Some(mode) if attributes.was_pushed() => Rights::Exact(mode & MODE_BITS),
+            Some(mode) if attributes.pushed => Rights::Exact(mode & MODE_BITS),
             _ => Rights::Rough {
                 is_program: Some(file.mode == MODE_PROGRAM),
                 private: private.get(&(index as u32)).copied(),

@@ -378,16 +378,17 @@ fn attributes(
         listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| (folder.path.clone(), folder.mode));
     // Files under substitute names may come from private folders.
     let folders = plain.chain(has_links.then(|| (LINKS_DIR.to_owned(), 0o700)));
-    let attributes = Attributes::of_transfer(
+    let mut attributes = Attributes::of_transfer(
         files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))),
         folders,
         *is_for_all,
     );
     let folders = listing.folders.iter().filter(|it| it.mode != 0).map(|it| (it.path.clone(), it.mode, it.modified_ns));
     let links = listing.link_times.iter().map(|(path, modified_ns)| (path.clone(), 0, *modified_ns));
-    let stored_bytes = (listing.hole_bytes > 0).then(|| manifest.bytes().saturating_sub(listing.hole_bytes));
-    let attributes = attributes.with_terms(*terms).with_nested(!listing.is_single_file() && !listing.place.is_empty());
-    attributes.with_single_file(listing.is_single_file()).with_stored_bytes(stored_bytes).with_exact(
+    attributes.stored_bytes = (listing.hole_bytes > 0).then(|| manifest.bytes().saturating_sub(listing.hole_bytes));
+    attributes.single_file = listing.is_single_file();
+    attributes.nested = !listing.is_single_file() && !listing.place.is_empty();
+    attributes.with_terms(*terms).with_exact(
         manifest,
         files().map(|file| file.map_or(0, |file| file.mode)),
         folders.chain(links).collect(),

@@ -60,12 +60,12 @@ impl Receiver {
         package: PackageId,
         attributes: Attributes,
     ) -> Option<Attributes> {
-        if !attributes.has_options() {
+        if !attributes.has_options {
             return Some(attributes);
         }
         let (serial, options): (u32, TransferOptions) =
             self.exchange.ask(sender, Query::TransferOptions(package)).await?;
-        (attributes.terms()?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
+        (attributes.terms?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
     }
 
     /// The options for the transfer `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
@@ -78,7 +78,7 @@ impl Receiver {
         if !may_pass_on(received, peer) {
             return None;
         }
-        Some(cbor::encode(&(received.receipt.attributes.as_ref()?.terms()?.serial, told_options(received))))
+        Some(cbor::encode(&(received.receipt.attributes.as_ref()?.terms?.serial, told_options(received))))
     }
 
     /// The description `id`, if an unchanged copy of that transfer is here and may be passed on to `peer`.
@@ -115,7 +115,7 @@ impl Receiver {
                 && may_pass_on(received, peer)
                 && self.packages.permits(&local.entry())
                 && let Some(sender) = author_of(&received.receipt)
-                && let Some(terms) = received.receipt.attributes.as_ref().and_then(Attributes::terms)
+                && let Some(terms) = received.receipt.attributes.as_ref().and_then(|it| it.terms)
             {
                 summaries.push(Summary {
                     package: local.package(),
@@ -157,7 +157,7 @@ fn told_options(received: &ReceivedFolder) -> TransferOptions {
 
 /// Whether the transfer in `received` has targeted `peer` too, and the record has all that `peer` needs.
 fn may_pass_on(received: &ReceivedFolder, peer: &PeerId) -> bool {
-    let is_for_all = received.receipt.attributes.as_ref().is_some_and(Attributes::is_for_all);
+    let is_for_all = received.receipt.attributes.as_ref().is_some_and(|it| it.for_all);
     // Without the exclude patterns, a peer would remove what the sender has left out. A start time in the future, after
     // this clock was set back, would make the transfer seem the newest.
     (is_for_all || received.options.meant.contains(peer))

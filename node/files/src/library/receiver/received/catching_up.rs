@@ -13,8 +13,8 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Query, ReceivedFolder, SUMMARIES_MAX, Sender, Subject, Summary, TransferName, TransferOptions,
-    attributes::Attributes, manifest::PackageId, version_file::Title,
+    Query, ReceivedFolder, SUMMARIES_MAX, Sender, Subject, Summary, TransferName, TransferOptions, manifest::PackageId,
+    version_file::Title,
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
@@ -68,7 +68,7 @@ pub(crate) struct Transfers {
 
 impl Candidate {
     fn is_newer_than(&self, received: &ReceivedFolder) -> bool {
-        let terms = received.receipt.attributes.as_ref().and_then(Attributes::terms);
+        let terms = received.receipt.attributes.as_ref().and_then(|it| it.terms);
         // The age and the senders' clocks must agree, so that no single wrong clock reverts a folder to an older transfer.
         if let (Some(sent_ms), Some(here_ms)) = (self.summary.sent_ms, received.options.sent_ms)
             && sent_ms < here_ms

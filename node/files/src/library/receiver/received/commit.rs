@@ -86,7 +86,7 @@ impl Incoming {
 
     /// Gives the job the outcome that the sender asks for.
     pub(super) fn note_outcome(&self, job: &Job, to: &Destination, outcome: Outcome) {
-        let serial = self.attributes().terms().map_or(0, |terms| terms.serial);
+        let serial = self.attributes().terms.map_or(0, |terms| terms.serial);
         let path = self.path_at(to).display().to_string();
         let top = to.root.path.join(&to.site.top).display().to_string();
         let earlier_sender = job.earlier_sender.get().copied().flatten();

@@ -68,7 +68,7 @@ impl Destination {
     /// Chooses among `roots`, which are not empty. Fails if the place is not open to `incoming`. Blocks.
     pub(super) fn choose(roots: &[Arc<Root>], incoming: &Incoming) -> Result<Self, LibraryError> {
         let to = match &incoming.options().into {
-            _ if !incoming.attributes().was_pushed() => Self::of_fetched(roots, incoming)?,
+            _ if !incoming.attributes().pushed => Self::of_fetched(roots, incoming)?,
             Some(into) => Self::within(roots, into, incoming)?,
             None => Self::by_name(roots, incoming)?,
         };
@@ -197,16 +197,16 @@ impl Destination {
             None => false,
         };
         if earlier.is_none() && (root.is_package(&top) || root.is_reserved_for_package(&top)) {
-            let way_out = if incoming.attributes().was_pushed() { "; use --as to choose another name" } else { "" };
+            let way_out = if incoming.attributes().pushed { "; use --as to choose another name" } else { "" };
             return Err(LibraryError::NotOwned(format!("{} is a package{way_out}", root.path.join(top).display())));
         }
         let mut inner = incoming.attributes().source_in_package(incoming.name());
         // A single file has a folder of its own unless its sender names one. A nested folder stays so: see `legacy`.
         let is_put_into = incoming.options().into.is_some()
-            && (incoming.attributes().was_pushed()
+            && (incoming.attributes().pushed
                 || top.contains('/')
                 || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
-        let has_own_folder = incoming.attributes().is_single_file() && !is_put_into;
+        let has_own_folder = incoming.attributes().single_file && !is_put_into;
         if has_own_folder || earlier.as_ref().is_some_and(|earlier| earlier.is_nested_at(&inner)) {
             inner.clear();
         }
@@ -232,7 +232,7 @@ impl Destination {
     fn unrelated_content(&self, incoming: &Incoming) -> LibraryError {
         let mut text =
             format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
-        if incoming.attributes().was_pushed() {
+        if incoming.attributes().pushed {
             text += "; use --as to choose another name, or --adopt to update this folder";
         }
         LibraryError::NotOwned(text)

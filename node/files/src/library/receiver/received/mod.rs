@@ -78,9 +78,8 @@ impl Incoming {
 
     /// Whether `other` holds a transfer that began after this one. A time in the future is ignored: the clock was set back.
     fn is_older_than(&self, other: &ReceivedFolder) -> bool {
-        let terms = other.receipt.attributes.as_ref().and_then(Attributes::terms);
-        let is_same_command =
-            terms.zip(self.attributes().terms()).is_some_and(|(one, other)| one.serial == other.serial);
+        let terms = other.receipt.attributes.as_ref().and_then(|it| it.terms);
+        let is_same_command = terms.zip(self.attributes().terms).is_some_and(|(one, other)| one.serial == other.serial);
         let options = self.options();
         // All nodes must end with the same standing transfer, so the order of the records decides. Only its sender's own
         // push is compared by age with an ordinary transfer, which that sender could not know of.
@@ -94,7 +93,7 @@ impl Incoming {
 
     /// Takes over `attributes`. A transfer that does not tell its age counts as new.
     fn set_attributes(&mut self, attributes: Attributes) {
-        let mut options = attributes.options().cloned().unwrap_or_default();
+        let mut options = attributes.options.clone().unwrap_or_default();
         options.begun_ms.get_or_insert_with(now_ms);
         self.receipt.attributes = Some(attributes.with_options(options));
     }
@@ -102,7 +101,7 @@ impl Incoming {
     /// The sender's options. A copy that was only passed on may have none.
     fn options(&self) -> &TransferOptions {
         static NONE: LazyLock<TransferOptions> = LazyLock::new(TransferOptions::default);
-        self.attributes().options().unwrap_or(&NONE)
+        self.attributes().options.as_ref().unwrap_or(&NONE)
     }
 
     fn name(&self) -> &str {
@@ -266,7 +265,7 @@ impl Receiver {
     /// Notes in an ordinary transfer which standing ones it comes after, so that the node does not fetch those again.
     fn note_replaced(&self, incoming: &mut Incoming, to: &Destination) {
         let options = incoming.options();
-        if options.record.is_empty() && incoming.attributes().was_pushed() {
+        if options.record.is_empty() && incoming.attributes().pushed {
             let here = to.earlier.iter().chain(to.inner.values()).map(|received| received.options.version);
             let version = here.fold(self.records.state().table.latest_version_of(incoming.name()), u64::max);
             incoming.set_attributes(
@@ -307,7 +306,7 @@ impl Receiver {
         }
         // Without them, private files would arrive readable for all.
         let mut attributes = attributes.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
-        if attributes.options().is_none() && !attributes.was_pushed() {
+        if attributes.options.is_none() && !attributes.pushed {
             if let Some(options) = job.options.get() {
                 attributes = attributes.with_options(options.clone());
             } else if let Some(Content::Received(received, _)) = local.map(|local| local.content) {

@@ -59,7 +59,7 @@ impl Progress {
         let margin = RECORDS_BYTES.0 + RECORDS_BYTES.1 * files + RECORDS_BYTES.2 * u64::from(manifest.piece_count());
         let free = free_bytes(&to.root.path).unwrap_or(u64::MAX).saturating_add(space_check.paused_bytes);
         // The sender knows of the holes that are smaller than a piece too.
-        let whole_bytes = incoming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
+        let whole_bytes = incoming.attributes().stored_bytes.unwrap_or(u64::MAX).min(manifest.bytes());
         let slack = BLOCK_BYTES * files;
         let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: space_check.is_resumed };
         // Pointer files (such as `refs/main`, which only names a folder) are tiny, and always come with the last instalment.
