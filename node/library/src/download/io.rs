@@ -1,40 +1,10 @@
-//! The inputs, outputs and settings of a download.
+//! The inputs and outputs of a download.
 
 use std::{ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
 
 use crate::{bitfield::PieceSet, piece::Piece};
-
-/// The settings of a download.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
-    /// Target transfer time of a span (a run of pieces in one request).
-    pub span: Duration,
-    /// Spans outstanding per source; at least 2, so that the source is not idle between requests.
-    pub pipeline: u32,
-    /// Maximum bytes that are requested or waiting for the disk; at least one piece.
-    pub window_bytes: u64,
-    /// Bytes to request from a source whose rate is not known yet.
-    pub first_bytes: u64,
-    /// Sets the budget for bytes that arrive twice: the package's size divided by this number, but at least one piece.
-    pub duplicates: u64,
-    /// Interval at which sources are checked while requests are outstanding.
-    pub tick: Duration,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            span: Duration::from_millis(250),
-            pipeline: 2,
-            window_bytes: 64 * 1024 * 1024,
-            first_bytes: 4 * 1024 * 1024,
-            duplicates: 100,
-            tick: Duration::from_millis(50),
-        }
-    }
-}
 
 /// The id of a request within a download. Ids increase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

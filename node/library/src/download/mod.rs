@@ -22,7 +22,7 @@
 //! After each call of [`handle_input`](Download::handle_input) and [`handle_timeout`](Download::handle_timeout)
 //! carry out everything that [`poll_output`](Download::poll_output) gives, then wait until
 //! [`poll_timeout`](Download::poll_timeout) or the next input. The caller buffers the bytes of incoming pieces: at most
-//! [`Config::window_bytes`], plus one cancelled piece per source.
+//! the window, plus one cancelled piece per source.
 
 mod fetch_meter;
 mod goodput;
@@ -61,18 +61,27 @@ use super::{
     bitfield::PieceSet,
     piece::{PIECE_BYTES, Piece},
 };
-pub use io::{Config, End, Fault, Input, Output, RequestId};
+pub use io::{End, Fault, Input, Output, RequestId};
 pub use progress::{Progress, SourceProgress, SourceState, Why};
 
 /// Maximum number of sources of a job, including quarantined ones. Also limits the records of disconnected sources.
 pub const SOURCES_MAX: usize = 256;
 /// Number of corrupt pieces after which a source is quarantined.
 pub const CORRUPT_MAX: u32 = 2;
+/// The usual size of the window: the bytes that are requested or waiting for the disk.
+pub const WINDOW_BYTES: u64 = 64 * 1024 * 1024;
+/// Target transfer time of a span (a run of pieces in one request).
+const SPAN_TIME: Duration = Duration::from_millis(250);
+/// Spans outstanding per source; at least 2, so that the source is not idle between requests.
+const PIPELINE_DEPTH: u32 = 2;
+/// Interval at which sources are checked while requests are outstanding.
+const TICK: Duration = Duration::from_millis(50);
 
 /// A job that fetches one package. Takes about 12 bytes of memory per piece, plus one bit per piece for each source.
 #[derive(Debug)]
 pub struct Download {
-    config: Config,
+    /// Maximum bytes that are requested or waiting for the disk; at least one piece.
+    window_bytes: u64,
     rng: fastrand::Rng,
     /// The key of this node's order of pieces: the node's id, or a random key.
     me: PeerId,
@@ -110,13 +119,12 @@ impl Download {
     pub fn new(
         sizes: impl IntoIterator<Item = u32>,
         stored: PieceSet,
-        config: Config,
+        window_bytes: u64,
         mut rng: fastrand::Rng,
         now: Instant,
     ) -> Self {
-        let window_bytes = config.window_bytes.max(PIECE_BYTES.into());
         let mut download = Self {
-            config: Config { window_bytes, pipeline: config.pipeline.max(2), ..config },
+            window_bytes: window_bytes.max(PIECE_BYTES.into()),
             me: PeerId::from_key_bytes(std::array::from_fn(|_| rng.u8(..))),
             rng,
             started: None,
@@ -152,7 +160,7 @@ impl Download {
         self.pieces.stored()
     }
 
-    /// The bytes that are requested or waiting for the disk; at most [`Config::window_bytes`].
+    /// The bytes that are requested or waiting for the disk; at most the window.
     /// A piece counts in full until it is stored or cancelled.
     #[must_use]
     pub const fn in_flight_bytes(&self) -> u64 {
@@ -196,7 +204,7 @@ impl Download {
     /// Updates rates, backoffs and stalls of the sources. Call it when [`poll_timeout`](Self::poll_timeout) is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.stale = true;
-        let late = now.saturating_duration_since(self.last_tick + self.config.tick);
+        let late = now.saturating_duration_since(self.last_tick + TICK);
         self.last_tick = now;
         self.goodput.settle(now, true);
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
@@ -207,7 +215,7 @@ impl Download {
             let may_be_full = is_starting || self.is_outside(&peer) || self.ring.has_source(&peer);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
-            if late > self.config.tick {
+            if late > TICK {
                 source.extend_stall_timer(now, late);
             }
             if source.backoff.is_some_and(|until| until <= now) {
@@ -227,7 +235,7 @@ impl Download {
         if self.complete {
             return None;
         }
-        let tick = (self.requested_bytes > 0).then_some(self.last_tick + self.config.tick);
+        let tick = (self.requested_bytes > 0).then_some(self.last_tick + TICK);
         let backoffs = self.sources.values().filter_map(|source| source.backoff);
         backoffs.chain(tick).chain(self.review_at()).chain(self.ring.due()).min()
     }
@@ -349,7 +357,7 @@ impl Download {
         if !given_up {
             self.requested_bytes -= bytes;
         }
-        let needed = !self.pieces.is_received(number) && self.in_flight_bytes() + bytes <= self.config.window_bytes;
+        let needed = !self.pieces.is_received(number) && self.in_flight_bytes() + bytes <= self.window_bytes;
         if needed {
             self.pieces.on_arrived(number);
             self.settle(source, |record| record.unchecked += 1);
@@ -474,7 +482,7 @@ impl Download {
         assert_eq!(repeated, self.pieces.repeated_bytes());
         let asked: u64 = pending_pieces().map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum();
         assert_eq!(self.requested_bytes, asked, "bytes asked for are those of the pieces waited for");
-        assert!(self.in_flight_bytes() <= self.config.window_bytes, "what is asked for fits the window");
+        assert!(self.in_flight_bytes() <= self.window_bytes, "what is asked for fits the window");
         for source in self.sources.values() {
             let outstanding = source.pending_pieces().map(|(_, piece, got)| u64::from(self.pieces.size(piece) - got));
             assert_eq!(source.outstanding, outstanding.sum::<u64>(), "each source's count is its own");

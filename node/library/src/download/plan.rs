@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Download, Output, RequestId, pieces::Order, source::Source, starved::JUDGED_AFTER};
+use super::{Download, Output, PIPELINE_DEPTH, RequestId, pieces::Order, source::Source, starved::JUDGED_AFTER};
 use crate::{
     bitfield::PieceSet,
     piece::{PIECE_BYTES, Piece},
@@ -25,6 +25,8 @@ const FAST_PIECE_TIME: Duration = Duration::from_secs(1);
 /// After this many consecutive stalls, even pieces that only the stalled source has are cancelled and requested again.
 /// The stall timeout doubles with each stall.
 const STALLS_MAX: u32 = 3;
+/// The budget for bytes that arrive twice is the package's size divided by this number, but at least one piece.
+const DUPLICATE_BUDGET_DIVISOR: u64 = 100;
 
 /// A piece that is pending at a slower source.
 #[derive(Clone, Copy)]
@@ -64,13 +66,13 @@ impl Download {
     /// to fit the window, but a source gets one piece even if its target is smaller.
     fn room(&self) -> Vec<(PeerId, u64)> {
         let ready = || self.sources.iter().filter(|(_, source)| source.is_ready());
-        let wanted: u64 = ready().map(|(_, source)| source.target(&self.config)).sum();
-        let scale = (self.config.window_bytes as f64 / wanted as f64).min(1.0);
+        let wanted: u64 = ready().map(|(_, source)| source.target(self.window_bytes)).sum();
+        let scale = (self.window_bytes as f64 / wanted as f64).min(1.0);
         let mut room: Vec<(PeerId, u64, u64)> = ready()
             .map(|(peer, source)| {
-                (*peer, source.outstanding, (source.target(&self.config) as f64 * scale).max(1.0) as u64)
+                (*peer, source.outstanding, (source.target(self.window_bytes) as f64 * scale).max(1.0) as u64)
             })
-            .filter(|(_, outstanding, target)| *outstanding * u64::from(self.config.pipeline) <= *target)
+            .filter(|(_, outstanding, target)| *outstanding * u64::from(PIPELINE_DEPTH) <= *target)
             .collect();
         room.sort_by_key(|(peer, outstanding, target)| (self.is_outside(peer), outstanding * 1024 / target));
         room.into_iter().map(|(peer, _, target)| (peer, target)).collect()
@@ -80,8 +82,8 @@ impl Download {
     /// piece. Returns whether a request was made.
     fn request_span(&mut self, now: Instant, peer: PeerId, target: u64) -> bool {
         let source = &self.sources[&peer];
-        let room = self.config.window_bytes - self.in_flight_bytes();
-        let due = (target - source.outstanding).min(target.div_ceil(self.config.pipeline.into()));
+        let room = self.window_bytes - self.in_flight_bytes();
+        let due = (target - source.outstanding).min(target.div_ceil(PIPELINE_DEPTH.into()));
         let picked = if self.is_outside(&peer) {
             self.pick_outside(now, peer, due, room)
         } else if let Some(oldest) = self.pick_oldest(peer, due, room) {
@@ -167,7 +169,7 @@ impl Download {
         let bytes = u64::from(self.pieces.size(overdue.piece));
         // The last pieces of a slow near source delay the whole site, so the duplicate budget does not apply to them.
         let affords = self.is_slow_neighbour(&overdue.source) || self.affords_duplicate(bytes);
-        if self.in_flight_bytes() + bytes > self.config.window_bytes || !affords {
+        if self.in_flight_bytes() + bytes > self.window_bytes || !affords {
             return false;
         }
         self.request(now, second, overdue.piece..overdue.piece + 1);
@@ -203,7 +205,7 @@ impl Download {
     /// Whether the duplicate budget has room for `bytes` more, counting the pieces that are now requested twice.
     fn affords_duplicate(&self, bytes: u64) -> bool {
         let open = self.pieces.repeated_bytes() / 2;
-        let budget = (self.pieces.bytes() / self.config.duplicates).max(bytes);
+        let budget = (self.pieces.bytes() / DUPLICATE_BUDGET_DIVISOR).max(bytes);
         self.duplicate_bytes + open + bytes <= budget
     }
 
@@ -226,7 +228,7 @@ impl Download {
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         for peer in peers {
             let source = &self.sources[&peer];
-            let keep = 2 * source.target(&self.config);
+            let keep = 2 * source.target(self.window_bytes);
             let mut excess = source.outstanding.saturating_sub(keep);
             let others_have = source.pending_pieces().rev().filter(|(_, piece, _)| !self.pieces.has_one_holder(*piece));
             let tail = others_have.take_while(|(_, piece, got)| {

@@ -120,7 +120,7 @@ impl Download {
     /// The job's current bottleneck.
     #[must_use]
     pub fn explain(&self) -> Why {
-        let window = self.config.window_bytes;
+        let window = self.window_bytes;
         let full = self.in_flight_bytes() + u64::from(crate::piece::PIECE_BYTES) > window;
         let useful =
             || self.sources.values().filter(|source| source.fault.is_none() && self.pieces.lacks_any(&source.have));

@@ -7,11 +7,13 @@ use std::{
 
 use banyan_gossip::backoff;
 
-use super::{CORRUPT_MAX, Config, Fault, RequestId, goodput::Goodput};
+use super::{CORRUPT_MAX, Fault, PIPELINE_DEPTH, RequestId, SPAN_TIME, goodput::Goodput};
 use crate::bitfield::PieceSet;
 
 /// Maximum number of unanswered pieces, including cancelled ones that the source has not acknowledged.
 const SLOTS_MAX: usize = 8192;
+/// Bytes to request from a source whose rate is not known yet.
+const INITIAL_REQUEST_BYTES: u64 = 4 * 1024 * 1024;
 /// The stall timeout is the time that this many bytes take at the source's rate, clamped to the bounds below.
 const STALL_BYTES: u64 = 256 * 1024;
 const STALL_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
@@ -125,13 +127,13 @@ impl Source {
     }
 
     /// The target of outstanding bytes, before the targets of all sources are scaled to the window.
-    pub(super) fn target(&self, config: &Config) -> u64 {
+    pub(super) fn target(&self, window_bytes: u64) -> u64 {
         let bytes = match self.goodput.rate() {
             _ if self.failures > 0 => 0,
-            None => config.first_bytes,
-            Some(rate) => (rate * config.span.as_secs_f64()) as u64 * u64::from(config.pipeline),
+            None => INITIAL_REQUEST_BYTES,
+            Some(rate) => (rate * SPAN_TIME.as_secs_f64()) as u64 * u64::from(PIPELINE_DEPTH),
         };
-        bytes.clamp(1, config.window_bytes)
+        bytes.clamp(1, window_bytes)
     }
 
     /// Estimated time to receive the outstanding bytes and `bytes` more.

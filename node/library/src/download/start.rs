@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::Download;
+use super::{Download, PIPELINE_DEPTH, SPAN_TIME};
 use crate::piece::PIECE_BYTES;
 
 /// The time from the first request in which nodes that began together learn of each other.
@@ -44,8 +44,7 @@ impl Download {
         if !self.is_starting(now) || self.sources[peer].outstanding > 0 {
             return true;
         }
-        let pipelined =
-            self.goodput.rate().unwrap_or_default() * (self.config.span * self.config.pipeline).as_secs_f64();
+        let pipelined = self.goodput.rate().unwrap_or_default() * (SPAN_TIME * PIPELINE_DEPTH).as_secs_f64();
         // Near and outside sources count apart, so that neither kind waits for the other.
         let alike = self.sources.iter().filter(|(other, _)| self.is_outside(other) == self.is_outside(peer));
         let busy = alike.filter(|(_, source)| source.outstanding > 0).count();

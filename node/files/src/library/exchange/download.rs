@@ -13,7 +13,7 @@ use std::{
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
     CongestedSeeders, Surroundings, Swarm,
-    download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
+    download::{Download, End, Input, Output, RequestId, SOURCES_MAX, WINDOW_BYTES, Why},
     manifest::Manifest,
     piece::Piece,
 };
@@ -54,7 +54,7 @@ impl Exchange {
         job.set_running(Phase::Fetching);
         let manifest = Arc::clone(download.manifest());
         let (now, have) = (Instant::now(), download.have().clone());
-        let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
+        let mut planner = Download::new(manifest.piece_sizes(), have, WINDOW_BYTES, fastrand::Rng::new(), now);
         planner.set_own_id(self.cx.me);
         bad_sources.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());

@@ -10,7 +10,7 @@ use banyan_gossip::PeerId;
 use super::sim::*;
 use crate::{
     bitfield::PieceSet,
-    download::{Config, Download, Fault, Input, Output, RequestId, SourceState, Why},
+    download::{Download, Fault, Input, Output, RequestId, SourceState, WINDOW_BYTES, Why},
     piece::Piece,
 };
 
@@ -18,7 +18,7 @@ use crate::{
 fn world(manners: Manners, seed: u64) -> (Sim, usize) {
     let mut sim = Sim::new(large_file(256), seed);
     let receiver = sim.add_empty(GBIT, 4.0 * GBIT);
-    sim.download(receiver, Config::default());
+    sim.download(receiver, WINDOW_BYTES);
     for manners in [Manners::Honest, manners] {
         let source = sim.add_full(GBIT, GBIT);
         sim.nodes[source].manners = manners;
@@ -59,7 +59,7 @@ fn outputs(download: &mut Download, now: Instant) -> Vec<Output> {
 fn a_liar_that_comes_and_goes_is_left_out_after_two_pieces() {
     let now = Instant::now();
     let rng = fastrand::Rng::with_seed(1);
-    let mut download = Download::new([1000; 9], PieceSet::empty(9), Config::default(), rng, now);
+    let mut download = Download::new([1000; 9], PieceSet::empty(9), WINDOW_BYTES, rng, now);
     let mut sent = 0;
     let mut send = |download: &mut Download| {
         download.handle_input(now, Input::SourceUp { source: peer(1), have: PieceSet::full(9) });
@@ -88,7 +88,7 @@ fn a_liar_that_comes_and_goes_is_left_out_after_two_pieces() {
 fn who_breaks_the_protocol_before_it_says_what_it_has_is_named_and_left_out() {
     let now = Instant::now();
     let rng = fastrand::Rng::with_seed(1);
-    let mut download = Download::new([1000; 4], PieceSet::empty(4), Config::default(), rng, now);
+    let mut download = Download::new([1000; 4], PieceSet::empty(4), WINDOW_BYTES, rng, now);
     download.handle_input(now, Input::Misbehaved { source: peer(1) });
     let left_out = Output::Quarantine { source: peer(1), fault: Fault::Protocol };
     assert_eq!(outputs(&mut download, now), [left_out]);
@@ -122,7 +122,7 @@ fn requests(download: &mut Download, now: Instant) -> Vec<(PeerId, RequestId, Ra
 fn what_comes_from_an_earlier_life_of_a_source_is_not_held_against_it() {
     let now = Instant::now();
     let rng = fastrand::Rng::with_seed(1);
-    let mut download = Download::new([1000; 4], PieceSet::empty(4), Config::default(), rng, now);
+    let mut download = Download::new([1000; 4], PieceSet::empty(4), WINDOW_BYTES, rng, now);
     let up = || Input::SourceUp { source: peer(1), have: PieceSet::full(4) };
     download.handle_input(now, up());
     let before = requests(&mut download, now);
@@ -143,7 +143,7 @@ fn what_comes_from_an_earlier_life_of_a_source_is_not_held_against_it() {
 fn a_source_that_sends_no_bytes_is_stalled_whatever_it_says() {
     let start = Instant::now();
     let rng = fastrand::Rng::with_seed(1);
-    let mut download = Download::new([1000; 4], PieceSet::empty(4), Config::default(), rng, start);
+    let mut download = Download::new([1000; 4], PieceSet::empty(4), WINDOW_BYTES, rng, start);
     download.handle_input(start, Input::SourceUp { source: peer(1), have: PieceSet::full(4) });
     let asked = requests(&mut download, start);
     while download.progress().sources[0].state == SourceState::Sending {
@@ -167,7 +167,7 @@ fn a_source_that_sends_no_bytes_is_stalled_whatever_it_says() {
 fn a_node_that_was_held_up_itself_blames_nobody() {
     let start = Instant::now();
     let rng = fastrand::Rng::with_seed(1);
-    let mut download = Download::new([1000; 4], PieceSet::empty(4), Config::default(), rng, start);
+    let mut download = Download::new([1000; 4], PieceSet::empty(4), WINDOW_BYTES, rng, start);
     download.handle_input(start, Input::SourceUp { source: peer(1), have: PieceSet::full(4) });
     requests(&mut download, start);
     download.handle_timeout(start + Duration::from_secs(5));
@@ -178,7 +178,7 @@ fn a_node_that_was_held_up_itself_blames_nobody() {
 fn a_job_says_what_it_waits_for() {
     let mut sim = Sim::new(large_file(64), 1);
     let receiver = sim.add_empty(GBIT, GBIT);
-    sim.download(receiver, Config::default());
+    sim.download(receiver, WINDOW_BYTES);
     let why = |sim: &Sim| sim.nodes[receiver].download.as_ref().expect("it downloads").explain();
     assert_eq!(why(&sim), Why::NoSource);
     let source = sim.add_full(GBIT, GBIT);
@@ -206,7 +206,7 @@ fn a_resumed_job_fetches_only_what_is_missing() {
     let mut have = PieceSet::empty(200);
     (0..150).for_each(|piece| assert!(have.insert(Piece(piece))));
     let receiver = sim.add(have, GBIT, GBIT);
-    sim.download(receiver, Config::default());
+    sim.download(receiver, WINDOW_BYTES);
     let source = sim.add_full(GBIT, GBIT);
     sim.connect(receiver, source);
     sim.finish(Duration::from_secs(20));
@@ -220,7 +220,7 @@ fn a_full_disk_pauses_the_job_and_loses_nothing() {
     let download = sim.nodes[receiver].download.as_mut().expect("it downloads");
     // Pieces on their way to the disk, all of which fail.
     let unstored = download.progress().unstored_bytes;
-    assert!(unstored <= Config::default().window_bytes);
+    assert!(unstored <= WINDOW_BYTES);
     sim.input(receiver, Input::Pause);
     let download = sim.nodes[receiver].download.as_ref().expect("it downloads");
     assert_eq!(download.progress().sources.iter().map(|source| source.outstanding_bytes).sum::<u64>(), 0);
@@ -234,7 +234,7 @@ fn a_full_disk_pauses_the_job_and_loses_nothing() {
 fn partial_holders_serve_what_they_have() {
     let mut sim = Sim::new(large_file(300), 1);
     let receiver = sim.add_empty(GBIT, 4.0 * GBIT);
-    sim.download(receiver, Config::default());
+    sim.download(receiver, WINDOW_BYTES);
     for part in 0..3 {
         let mut have = PieceSet::empty(300);
         (part * 100..part * 100 + 100).for_each(|piece| assert!(have.insert(Piece(piece))));

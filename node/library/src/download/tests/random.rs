@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::sim::*;
-use crate::{bitfield::PieceSet, download::Config, piece::Piece};
+use crate::{bitfield::PieceSet, piece::Piece};
 
 const MANNERS: [Manners; 8] = [
     Manners::Honest,
@@ -33,7 +33,7 @@ fn any_schedule(seed: u64) {
         sim.add(set, rate(rng), rate(rng));
         sim.nodes[node].disk = rate(rng);
         let window_bytes = rng.u64(1..64) * MIB;
-        sim.download(node, Config { window_bytes, ..Config::default() });
+        sim.download(node, window_bytes);
     }
     let honest = sim.add_full(rate(rng), GBIT);
     for _ in 0..rng.usize(0..5) {

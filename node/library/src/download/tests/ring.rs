@@ -8,7 +8,7 @@ use super::sim::*;
 use crate::{
     bitfield::PieceSet,
     download::{
-        Config, Download, Input, Output,
+        Download, Input, Output, WINDOW_BYTES,
         ring::{FOLLOWED, PATIENCE},
     },
     push::Offers,
@@ -31,7 +31,7 @@ impl Room {
         let mut offers = Offers::new(sim.manifest.piece_sizes(), (1..=targets).map(peer));
         for node in 1..=targets {
             sim.add_empty(link, link);
-            sim.download(node, Config::default());
+            sim.download(node, WINDOW_BYTES);
             let members = (node + 1..=targets).chain(1..node).map(peer).collect();
             sim.nodes[node].download.as_mut().expect("it downloads").join_ring(members);
             offers.handle_up(sim.now, peer(node), sim.nodes[node].have.clone());
@@ -99,7 +99,7 @@ fn a_target_that_is_late_by_itself_stays_with_its_neighbour() {
     let source = sim.add_full(10.0 * link, link);
     let [neighbour, second, target] = [(); 3].map(|()| sim.add_empty(link, link));
     for node in [neighbour, second, target] {
-        sim.download(node, Config::default());
+        sim.download(node, WINDOW_BYTES);
     }
     sim.nodes[target].download.as_mut().expect("it downloads").join_ring(vec![peer(neighbour), peer(second)]);
     for (node, from) in [(neighbour, source), (second, source), (target, neighbour), (target, second)] {
@@ -118,7 +118,7 @@ fn a_neighbour_that_pauses_for_a_second_sends_nothing_twice() {
     let link = GBIT / 10.0;
     let mut sim = Sim::new(large_file(200), 1);
     let (neighbour, target) = (sim.add_full(link, link), sim.add_empty(link, link));
-    sim.download(target, Config::default());
+    sim.download(target, WINDOW_BYTES);
     sim.nodes[target].download.as_mut().expect("it downloads").join_ring(vec![peer(neighbour)]);
     sim.connect(target, neighbour);
     for _ in 0..3 {
@@ -135,7 +135,7 @@ fn a_neighbour_that_pauses_for_a_second_sends_nothing_twice() {
 /// A target of a package of `pieces` that follows the nodes 1 and 2. Only the second has come up, and has announced two pieces.
 fn target_without_neighbour(now: Instant, pieces: u32) -> Download {
     let (sizes, none) = (vec![MIB as u32; pieces as usize], PieceSet::empty(pieces));
-    let mut target = Download::new(sizes, none.clone(), Config::default(), fastrand::Rng::with_seed(1), now);
+    let mut target = Download::new(sizes, none.clone(), WINDOW_BYTES, fastrand::Rng::with_seed(1), now);
     target.join_ring(vec![peer(1), peer(2)]);
     target.ring_sources(now);
     target.handle_input(now, Input::SourceUp { source: peer(2), have: none });

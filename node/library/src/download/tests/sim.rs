@@ -12,7 +12,7 @@ use banyan_gossip::PeerId;
 
 use crate::{
     bitfield::PieceSet,
-    download::{Config, Download, End, Fault, Input, Output, RequestId, surroundings::Surroundings},
+    download::{Download, End, Fault, Input, Output, RequestId, surroundings::Surroundings},
     manifest::{FileEntry, MODE_FILE, Manifest},
     path::PackagePath,
     piece::{FileHashes, Piece, hashes_of_pieces},
@@ -252,9 +252,9 @@ impl Sim {
     }
 
     /// A node begins to download what it does not have.
-    pub(super) fn download(&mut self, node: usize, config: Config) {
+    pub(super) fn download(&mut self, node: usize, window_bytes: u64) {
         let have = self.nodes[node].have.clone();
-        let mut download = Download::new(self.manifest.piece_sizes(), have, config, self.rng.fork(), self.now);
+        let mut download = Download::new(self.manifest.piece_sizes(), have, window_bytes, self.rng.fork(), self.now);
         download.set_own_id(peer(node));
         self.nodes[node].download = Some(download);
         self.nodes[node].heard = self.now;

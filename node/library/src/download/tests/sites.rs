@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::sim::*;
 use crate::{
     download::{
-        Config, Download,
+        Download, WINDOW_BYTES,
         seeders::{CongestedSeeders, Swarm},
         surroundings::{OWNERS_MAX, Position, Surroundings},
     },
@@ -48,7 +48,7 @@ impl Campus {
         for site in &places[1..] {
             let node = sim.add_empty(GBIT, GBIT);
             sim.nodes[node].site = *site;
-            sim.download(node, Config::default());
+            sim.download(node, WINDOW_BYTES);
         }
         (1..sites.len()).for_each(|site| sim.add_trunk(site, trunk));
         Self {

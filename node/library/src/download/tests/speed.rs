@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::sim::*;
-use crate::download::{Config, Why};
+use crate::download::{WINDOW_BYTES, Why};
 
 /// A receiver on 4 Gbit/s and sources with these uplinks; all is connected and runs.
 fn world(pieces: u32, uplinks: &[f64], seed: u64) -> (Sim, usize) {
     let mut sim = Sim::new(large_file(pieces), seed);
     let receiver = sim.add_empty(4.0 * GBIT, 4.0 * GBIT);
-    sim.download(receiver, Config::default());
+    sim.download(receiver, WINDOW_BYTES);
     for uplink in uplinks {
         let source = sim.add_full(*uplink, 4.0 * GBIT);
         sim.connect(receiver, source);
@@ -55,7 +55,7 @@ fn one_source_is_never_left_waiting() {
 fn small_files_cost_no_round_trip_each() {
     let mut sim = Sim::new(small_files(10_000, 16 * 1024), 1);
     let receiver = sim.add_empty(GBIT, 4.0 * GBIT);
-    sim.download(receiver, Config::default());
+    sim.download(receiver, WINDOW_BYTES);
     for _ in 0..2 {
         let source = sim.add_full(GBIT, GBIT);
         sim.connect(receiver, source);
@@ -108,7 +108,7 @@ fn seven_that_fetch_together_take_little_more_than_the_time_of_one_copy() {
     sim.add_full(link, link);
     for node in 1..=7 {
         sim.add_empty(link, link);
-        sim.download(node, Config::default());
+        sim.download(node, WINDOW_BYTES);
     }
     for node in 1..=7 {
         (0..=7).filter(|other| *other != node).for_each(|other| sim.connect(node, other));
