@@ -93,12 +93,6 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// A tracker with no unsynced pieces.
-    #[must_use]
-    pub const fn new() -> Self {
-        Self { bytes: 0, since: None }
-    }
-
     /// Records that a piece of `bytes` bytes was written.
     pub fn on_written(&mut self, now: Instant, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
@@ -106,8 +100,8 @@ impl Checkpoint {
     }
 
     /// Records that all written pieces are durable.
-    pub const fn on_durable(&mut self) {
-        *self = Self::new();
+    pub fn on_durable(&mut self) {
+        *self = Self::default();
     }
 
     /// Whether a checkpoint is due.
@@ -186,7 +180,7 @@ mod tests {
     #[test]
     fn checkpoint_is_due_after_64_mib_or_2_s() {
         let start = Instant::now();
-        let mut checkpoint = Checkpoint::new();
+        let mut checkpoint = Checkpoint::default();
         assert!(!checkpoint.is_due(start + Duration::from_secs(99)));
         checkpoint.on_written(start, CHECKPOINT_BYTES - 1);
         checkpoint.on_written(start + Duration::from_secs(1), 0);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use banyan_gossip::PeerId;
 
-use crate::push::Targets;
+use crate::push::is_like;
 
 /// The nodes to which a transfer or a request goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Target {
     pub fn matches(&self, peer: &PeerId, label: Option<&str>, tags: &BTreeMap<String, String>) -> bool {
         match self {
             Self::All => true,
-            Self::Label(pattern) => Targets::Label(pattern.clone()).matches(peer, label),
+            Self::Label(pattern) => label.is_some_and(|label| is_like(pattern, label)),
             Self::Tag(key, value) => tags.get(key).is_some_and(|has| value.as_ref().is_none_or(|value| value == has)),
             Self::Peer(id) => id == peer,
         }

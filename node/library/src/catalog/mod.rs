@@ -12,6 +12,7 @@ use banyan_gossip::{LibraryDigest, sort};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    cbor,
     manifest::{FILES_MAX, Manifest, PackageId},
     version_file::Title,
 };
@@ -92,9 +93,7 @@ impl Entry {
     }
 
     fn encoded_bytes(&self) -> usize {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&WireEntry::from(self.clone()), &mut bytes).expect("writing to memory does not fail");
-        bytes.len()
+        cbor::encode(&WireEntry::from(self.clone())).len()
     }
 
     /// Whether the entry's byte and file counts match `manifest`.
@@ -171,9 +170,7 @@ impl Catalog {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let entries: Vec<WireEntry> = self.entries.iter().cloned().map(WireEntry::from).collect();
-        let mut bytes = Vec::with_capacity(96 * entries.len());
-        ciborium::into_writer(&(FORMAT, self.revision, entries), &mut bytes).expect("writing to memory does not fail");
-        bytes
+        cbor::encode(&(FORMAT, self.revision, entries))
     }
 
     /// The revision and the hash for the node's row.

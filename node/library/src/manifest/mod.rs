@@ -32,8 +32,9 @@ pub const MODE_PROGRAM: u32 = 0o755;
 const FORMAT: u8 = 1;
 
 /// A package's id: the BLAKE3 hash of its manifest. It is written as 64 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PackageId(pub Hash);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PackageId(#[serde(with = "serde_bytes")] pub Hash);
 
 /// The error for a text that is not a package id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -165,9 +166,9 @@ impl Manifest {
         }
         files.iter().try_for_each(FileEntry::check)?;
         check_collisions(files.iter().map(|file| &file.path))?;
-        let mut encoding = Encoding::default();
-        ciborium::into_writer(&(FORMAT, &files), &mut encoding).expect("hashing does not fail");
-        if encoding.bytes > MANIFEST_BYTES_MAX {
+        let mut hasher = blake3::Hasher::new();
+        ciborium::into_writer(&(FORMAT, &files), &mut hasher).expect("hashing does not fail");
+        if hasher.count() > MANIFEST_BYTES_MAX as u64 {
             return Err(ManifestError::Large);
         }
         let mut first_pieces = Vec::with_capacity(files.len() + 1);
@@ -180,7 +181,7 @@ impl Manifest {
             bytes += file.size;
         }
         first_pieces.push(pieces);
-        Ok(Self { files, first_pieces, bytes, id: PackageId(encoding.hasher.finalize().into()) })
+        Ok(Self { files, first_pieces, bytes, id: PackageId(hasher.finalize().into()) })
     }
 
     /// The CBOR of the manifest, at most [`MANIFEST_BYTES_MAX`].
@@ -282,25 +283,6 @@ impl PartialEq for Manifest {
 
 impl Eq for Manifest {}
 
-/// A writer that hashes and counts the bytes written to it.
-#[derive(Default)]
-struct Encoding {
-    hasher: blake3::Hasher,
-    bytes: usize,
-}
-
-impl std::io::Write for Encoding {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.hasher.update(bytes);
-        self.bytes += bytes.len();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 impl Serialize for FileEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (root, pieces) = (Bytes::new(&self.root), Bytes::new(self.pieces.as_flattened()));
@@ -348,18 +330,6 @@ impl FromStr for PackageId {
 
     fn from_str(text: &str) -> Result<Self, InvalidPackageId> {
         blake3::Hash::from_hex(text).map(|hash| Self(hash.into())).map_err(|_| InvalidPackageId)
-    }
-}
-
-impl Serialize for PackageId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Bytes::new(&self.0).serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for PackageId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        ByteArray::<32>::deserialize(deserializer).map(|hash| Self(hash.into_array()))
     }
 }
 

@@ -51,12 +51,9 @@ pub(crate) fn glance<'a, S: Store>(
     store: &S,
     dir: &str,
     paths: impl IntoIterator<Item = &'a str>,
-) -> std::iter::Chain<std::vec::IntoIter<Glance>, std::iter::Repeat<Glance>> {
+) -> std::iter::Chain<std::vec::IntoIter<Option<Status>>, std::iter::Repeat<Option<Status>>> {
     store.glance(dir, &paths.into_iter().collect::<Vec<_>>()).into_iter().chain(std::iter::repeat(None))
 }
-
-/// The status of a path, if the batched lookup has found it.
-type Glance = Option<Status>;
 
 /// Creates a folder and any missing parents. The new folders are not durable until [`sync_dirs`] is called.
 ///

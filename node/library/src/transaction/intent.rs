@@ -62,7 +62,6 @@ pub(super) fn read<S: Store>(store: &S, path: &str) -> Result<Option<Intent>, St
 
 /// Commits by writing the intent durably. After a failure the commit may or may not have happened.
 pub(super) fn write<S: Store>(store: &S, path: &str, intent: &Intent) -> Result<(), StoreError> {
-    let mut payload = Vec::new();
-    ciborium::into_writer(intent, &mut payload).expect("writing to memory does not fail");
+    let payload = crate::cbor::encode(intent);
     replace_file(store, path, &[blake3::hash(&payload).as_bytes(), &payload[..]].concat())
 }

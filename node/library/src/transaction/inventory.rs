@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Library, Receipt, TransactionError, layout};
 use crate::{
+    cbor,
     scan::index::TICK_NS,
     store::{
         Access, Kind, Metadata, Status, Store, StoreError, glance, path_of, read_all, remove_tree, replace_file,
@@ -156,18 +157,12 @@ pub(super) fn create<S: Store>(
     let files = files.into_iter().zip(seen).map(written).collect::<Result<Vec<_>, StoreError>>()?;
     let path = path_of(dir, INVENTORY);
     remove_tree(store, &path)?;
-    write_new(store, &path, &encode(&files))
+    write_new(store, &path, &cbor::encode(&files))
 }
 
 /// Replaces the inventory of `dir`, durably.
 pub(super) fn replace<S: Store>(store: &S, dir: &str, files: &[Written]) -> Result<(), StoreError> {
-    replace_file(store, &path_of(dir, INVENTORY), &encode(files))
-}
-
-fn encode(files: &[Written]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    ciborium::into_writer(files, &mut bytes).expect("writing to memory does not fail");
-    bytes
+    replace_file(store, &path_of(dir, INVENTORY), &cbor::encode(files))
 }
 
 /// Reads the inventory of `dir`; `None` if it is missing or damaged.

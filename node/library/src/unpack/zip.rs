@@ -6,7 +6,7 @@
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
 use deflate64::Deflate64Decoder;
-use flate2::{Crc, bufread::DeflateDecoder};
+use flate2::{Crc, CrcReader, bufread::DeflateDecoder};
 
 use super::{ReadSeek, Sink, UnpackError, archives::Compression, sink::Stamp};
 use crate::store::parent;
@@ -111,7 +111,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
             _ => return Err(bad("it is compressed by a method that is not supported: pack it with Deflate")),
         };
         // Read one byte beyond the declared size, to detect a wrong size.
-        let mut checked = Checked { inner: content.by_ref().take(entry.size.saturating_add(1)), crc: Crc::new() };
+        let mut checked = CrcReader::new(content.by_ref().take(entry.size.saturating_add(1)));
         let size = if is_link {
             let mut to = Vec::new();
             checked.by_ref().take(LINK_BYTES_MAX).read_to_end(&mut to).map_err(reading)?;
@@ -122,7 +122,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
                 Stamp { executable: entry.mode & 0o100 != 0, mode: Some(entry.mode), modified_ns: entry.modified_ns };
             into.file_with(name, stamp, archive, &mut checked)?
         };
-        if size != entry.size || checked.crc.sum() != entry.crc {
+        if size != entry.size || checked.crc().sum() != entry.crc {
             return Err(bad("a file is damaged"));
         }
     }
@@ -308,20 +308,6 @@ fn seek_data(input: &mut (impl Read + Seek), local: u64) -> io::Result<()> {
         return Err(invalid("the header of a file is damaged"));
     }
     input.seek(SeekFrom::Current(i64::from(u16_at(&header, 26)) + i64::from(u16_at(&header, 28)))).map(|_| ())
-}
-
-/// A reader that computes the checksum of its data.
-struct Checked<R> {
-    inner: R,
-    crc: Crc,
-}
-
-impl<R: Read> Read for Checked<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(buffer)?;
-        self.crc.update(&buffer[..read]);
-        Ok(read)
-    }
 }
 
 fn read<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {

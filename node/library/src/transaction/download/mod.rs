@@ -131,7 +131,7 @@ impl<S: Store> Library<S> {
             unmade: BTreeSet::new(),
             unnamed: Vec::new(),
             journal: None,
-            checkpoint: Checkpoint::new(),
+            checkpoint: Checkpoint::default(),
             keeps_modes: true,
             broken: false,
         };
