@@ -4,7 +4,7 @@ use super::{
     manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError},
     path::{InvalidPath, PackagePath},
     piece::{FileHasher, FileHashes, PIECE_BYTES},
-    store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_all},
+    store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_if_valid},
     version_file::{VERSION_FILE, is_version_file_name},
 };
 
@@ -272,10 +272,7 @@ fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<
     if is_mixed {
         return Ok(None);
     }
-    let bytes = match read_all(store, &path_of(dir, KEPT_MANIFEST), MANIFEST_BYTES_MAX as u64) {
-        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
-        bytes => bytes?,
-    };
+    let bytes = read_if_valid(store, &path_of(dir, KEPT_MANIFEST), MANIFEST_BYTES_MAX as u64)?;
     Ok(bytes.and_then(|bytes| Manifest::decode(&bytes).ok()))
 }
 

@@ -24,7 +24,7 @@ pub use ops::{
     ReadAt, TREE_DEPTH_MAX, create_dirs, keeps_modes, path_of, read_all, remove_tree, replace_file, sync_dirs,
     sync_tree, write_new,
 };
-pub(crate) use ops::{SYNC_BATCH, glance, is_zero, parent, stretches, walk};
+pub(crate) use ops::{SYNC_BATCH, glance, is_zero, parent, read_if_valid, stretches, walk};
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;

@@ -11,7 +11,7 @@ use crate::{
     cbor,
     scan::index::TICK_NS,
     store::{
-        Access, Kind, Metadata, Status, Store, StoreError, glance, path_of, read_all, remove_tree, replace_file,
+        Access, Kind, Metadata, Status, Store, StoreError, glance, path_of, read_if_valid, remove_tree, replace_file,
         write_new,
     },
     unpack::Unpacked,
@@ -167,10 +167,7 @@ pub(super) fn replace<S: Store>(store: &S, dir: &str, files: &[Written]) -> Resu
 
 /// Reads the inventory of `dir`; `None` if it is missing or damaged.
 pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<Vec<Written>>, StoreError> {
-    let bytes = match read_all(store, &path_of(dir, INVENTORY), INVENTORY_BYTES_MAX) {
-        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
-        bytes => bytes?,
-    };
+    let bytes = read_if_valid(store, &path_of(dir, INVENTORY), INVENTORY_BYTES_MAX)?;
     Ok(bytes.and_then(|bytes| ciborium::from_reader(&bytes[..]).ok()))
 }
 

@@ -6,7 +6,7 @@ use super::TransactionError;
 use crate::{
     manifest::PackageId,
     path::PackagePath,
-    store::{Kind, Metadata, Store, StoreError, create_dirs, path_of, read_all, replace_file},
+    store::{Kind, Metadata, Store, StoreError, create_dirs, path_of, read_all, read_if_valid, replace_file},
 };
 
 /// The library's own folder.
@@ -219,11 +219,7 @@ pub(super) fn read_any_marker<S: Store>(
     dir: &str,
     name: &str,
 ) -> Result<Option<(LibraryId, PackageId)>, StoreError> {
-    let text = match read_all(store, &path_of(dir, name), MARKER_BYTES_MAX) {
-        // An entry of the wrong kind or size is not a marker.
-        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
-        text => text?,
-    };
+    let text = read_if_valid(store, &path_of(dir, name), MARKER_BYTES_MAX)?;
     let text = text.and_then(|text| String::from_utf8(text).ok()).unwrap_or_default();
     let lines = text.strip_suffix('\n').and_then(|text| text.split_once('\n'));
     Ok(lines.and_then(|(library, package)| parse_id(library).zip(package.parse().ok())))

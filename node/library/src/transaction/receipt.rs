@@ -17,7 +17,7 @@ use crate::{
     attributes::Attributes,
     author::Author,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
-    store::{Store, StoreError, path_of, read_all, remove_tree, replace_file},
+    store::{Store, path_of, read_if_valid, remove_tree, replace_file},
     unpack::Unpacked,
     version_file::Title,
 };
@@ -95,10 +95,7 @@ impl<S: Store> Library<S> {
     /// The name is not valid, or the disk fails.
     pub fn receipt(&self, name: &str) -> Result<Option<Receipt>, TransactionError> {
         let Some(package) = self.fetched(name)? else { return Ok(None) };
-        let bytes = match read_all(&self.store, &path_of(name, RECEIPT), RECEIPT_BYTES_MAX) {
-            Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => None,
-            bytes => bytes?,
-        };
+        let bytes = read_if_valid(&self.store, &path_of(name, RECEIPT), RECEIPT_BYTES_MAX)?;
         Ok(bytes.and_then(|bytes| Receipt::decode(&bytes)).filter(|receipt| receipt.manifest.id() == package))
     }
 

@@ -11,7 +11,7 @@ use crate::{
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR, is_taken, nested_path},
     options::TransferOptions,
     scan::KEPT_MANIFEST,
-    store::{Kind, Store, StoreError, path_of, read_all, remove_tree},
+    store::{Kind, Store, StoreError, path_of, read_all, read_if_valid, remove_tree},
     transaction::{
         HOME, Library, PACKAGE_MARKER, TransactionError,
         inventory::{self, INVENTORY},
@@ -90,10 +90,8 @@ impl ReceivedFolder {
 
 /// Whether `dir` holds the version file of a transfer.
 pub(in crate::transaction) fn has_version_file<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
-    match read_all(store, &path_of(dir, VERSION_FILE), VERSION_FILE_BYTES_MAX as u64) {
-        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(false),
-        text => Ok(text?.is_some_and(|text| is_version_file(&text))),
-    }
+    let text = read_if_valid(store, &path_of(dir, VERSION_FILE), VERSION_FILE_BYTES_MAX as u64)?;
+    Ok(text.is_some_and(|text| is_version_file(&text)))
 }
 
 /// Removes from `dir`, durably, the files that made it a package.
