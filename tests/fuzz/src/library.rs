@@ -142,7 +142,7 @@ pub fn unpack(data: &[u8]) {
         assert!(target.bytes <= limits.bytes_max);
     };
     for name in ["a.zip", "a.tar.zst"] {
-        attempt(&Archives::ALL, name);
+        attempt(&Archives, name);
     }
     for name in ["a.tar", "a.tar.gz", "a.tar.bz2", "a.tar.xz", "a.tzst"] {
         attempt(&Installer::FULL, name);

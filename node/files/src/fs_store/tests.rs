@@ -204,8 +204,7 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
         let (library, recovered) = Library::open(store(&dir), LibraryId([2; 16])).expect("opens");
         assert_eq!(recovered.done, [("p".to_owned(), Recovery::Download(manifest.id()))]);
         let download = library.download("p", Arc::clone(&manifest)).expect("goes on");
-        let install: Option<(&dyn banyan_library::unpack::Unpacker, Limits)> =
-            Some((&Archives::ALL, Limits::default()));
+        let install: Option<(&dyn banyan_library::unpack::Unpacker, Limits)> = Some((&Archives, Limits::default()));
         download.commit("p", Vec::new(), install, &Cancel::default()).expect("commits");
         assert_eq!(library.owned("p").expect("looks"), Some(manifest.id()));
         assert_eq!(library.installed("p").expect("looks"), Some(manifest.id()));

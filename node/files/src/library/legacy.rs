@@ -74,6 +74,6 @@ impl Root {
     /// Creates the list of the installed files in `folder`, if the installation has none. Without it, all of them would count as
     /// the user's. Blocks.
     pub(super) fn add_missing_inventory(&self, folder: &str, cancel: &Cancel) -> Result<(), TransactionError> {
-        self.library.take_inventory(folder, (&Archives::ALL, Limits::default()), cancel)
+        self.library.take_inventory(folder, (&Archives, Limits::default()), cancel)
     }
 }

@@ -8,7 +8,7 @@ use lzma_rust2::XzReader;
 
 use super::{
     Sink, Source, SourceFile, UnpackError, Unpacker,
-    sink::Stamp,
+    sink::FileAttributes,
     streams::{Streams, ZstdFrame},
     tar, zip,
 };
@@ -18,29 +18,16 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// Memory limit of an xz decoder, in KiB. `xz -9` needs 65 MiB, and the highest level of 7-Zip needs 257 MiB.
 const XZ_MEMORY_KIB_MAX: u32 = 320 * 1024;
 
-/// Unpacks a package's archives, including those in subfolders, into the top folder. Copies all other files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Archives {
-    /// Whether to unpack files that end with `.zip`.
-    pub zip: bool,
-    /// Whether to unpack files that end with `.tar.zst`.
-    pub tar_zst: bool,
-}
-
-impl Archives {
-    /// Copies all files as they are.
-    pub const COPY: Self = Self { zip: false, tar_zst: false };
-    /// Unpacks both `.zip` and `.tar.zst` archives.
-    pub const ALL: Self = Self { zip: true, tar_zst: true };
-}
+/// Unpacks a package's `.zip` and `.tar.zst` archives, including those in subfolders, into the top folder. Copies all other files.
+#[derive(Debug)]
+pub struct Archives;
 
 impl Unpacker for Archives {
     fn unpack(&self, package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
         copy_folders(package, into)?;
         for file in package.files() {
             match Format::of(file.path.as_str()) {
-                Some(Format::Zip) if self.zip => Format::Zip.unpack(package, file, into)?,
-                Some(Format::TarZstd) if self.tar_zst => Format::TarZstd.unpack(package, file, into)?,
+                Some(format @ (Format::Zip | Format::TarZstd)) => format.unpack(package, file, into)?,
                 _ => copy(package, file, into)?,
             }
         }
@@ -150,10 +137,10 @@ pub(super) fn copy_folders(package: &dyn Source, into: &mut Sink<'_>) -> Result<
     folders.extend(empty.clone());
     for folder in folders {
         if let Some(mode) = package.folder_mode(folder).filter(|mode| is_private(*mode)) {
-            into.dir_with(folder, Some(mode))?;
+            into.dir(folder, Some(mode))?;
         }
     }
-    empty.into_iter().try_for_each(|folder| into.dir(folder))
+    empty.into_iter().try_for_each(|folder| into.dir(folder, None))
 }
 
 /// Copies a file of the package as it is.
@@ -161,11 +148,11 @@ pub(super) fn copy(package: &dyn Source, file: &SourceFile, into: &mut Sink<'_>)
     let path = file.path.as_str();
     // A stored package may have the placeholder of an empty folder as a file.
     if let Some(folder) = file.path.folder().filter(|_| file.size == 0) {
-        return into.dir(folder);
+        return into.dir(folder, None);
     }
     let (mode, modified_ns) = package.attributes(file);
-    let stamp = Stamp { executable: file.executable, mode, modified_ns };
-    into.file_with(path, stamp, path, &mut package.open(file)?).map(drop)
+    let attributes = FileAttributes { executable: file.executable, mode, modified_ns };
+    into.file(path, attributes, path, &mut package.open(file)?).map(drop)
 }
 
 /// A reader that fails once its output exceeds a limit.

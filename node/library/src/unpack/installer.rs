@@ -43,7 +43,7 @@ struct Treatment<'a> {
 impl Installer {
     /// The installer that is tried first; it unpacks the most.
     pub const FULL: Self = Self::new(true, true, true);
-    /// The installers to try, in order. The third gives the same result as [`Archives::ALL`](super::Archives::ALL).
+    /// The installers to try, in order. The third gives the same result as [`Archives`](super::Archives).
     const ATTEMPTS: [Self; 5] = [
         Self::FULL,
         Self::new(false, true, true),

@@ -2,12 +2,13 @@
 //!
 //! An [`Unpacker`] reads the package's files from a [`Source`] and passes its output to a [`Sink`]. Only the sink
 //! writes, and it refuses paths that leave the folder and output that exceeds the [`Limits`]. Links in archives become
-//! copies; no link is ever created. [`Archives`] is a simple unpacker; callers can supply others.
+//! copies; no link is ever created. Nodes use the [`Installer`]; [`Archives`] has the simpler rules of stored
+//! installations that lack a list of their files.
 
 mod archives;
 mod installer;
 mod links;
-mod sink;
+pub(crate) mod sink;
 mod source;
 mod sparse;
 mod streams;

@@ -44,7 +44,7 @@ pub struct Sink<'a> {
 
 /// A file's mode and modification time.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Stamp {
+pub(crate) struct FileAttributes {
     pub(super) executable: bool,
     /// Permission bits. Only restrictions for the group and others are applied.
     pub(super) mode: Option<u32>,
@@ -55,7 +55,7 @@ pub(super) struct Stamp {
 /// The record of an unpacked file.
 #[derive(Debug, Clone, Copy)]
 struct FileRecord {
-    stamp: Stamp,
+    attributes: FileAttributes,
     /// The index of the file's archive. `None` for a file copied from the package.
     archive: Option<u32>,
     size: u64,
@@ -65,8 +65,8 @@ struct FileRecord {
 
 impl FileRecord {
     /// A file that nothing was written to yet.
-    const fn new(stamp: Stamp, archive: Option<u32>) -> Self {
-        Self { stamp, archive, size: 0, hash: [0; 32] }
+    const fn new(attributes: FileAttributes, archive: Option<u32>) -> Self {
+        Self { attributes, archive, size: 0, hash: [0; 32] }
     }
 }
 
@@ -147,15 +147,8 @@ impl<'a> Sink<'a> {
         self.bytes_max.saturating_add(self.limits.entries_max.saturating_mul(4096))
     }
 
-    /// Creates a folder and its parents, unless they exist.
-    ///
-    /// # Errors
-    /// [`UnpackError`].
-    pub fn dir(&mut self, path: &str) -> Result<(), UnpackError> {
-        self.dir_with(path, None)
-    }
-
-    pub(super) fn dir_with(&mut self, path: &str, mode: Option<u32>) -> Result<(), UnpackError> {
+    /// Creates a folder and its parents, unless they exist. Applies `mode` if that keeps other users out.
+    pub(crate) fn dir(&mut self, path: &str, mode: Option<u32>) -> Result<(), UnpackError> {
         let path = self.admit(path)?;
         self.target.create_dirs(path.as_str())?;
         self.restrict(&path, mode)?;
@@ -175,24 +168,12 @@ impl<'a> Sink<'a> {
         mode.filter(|mode| is_private(*mode)).map_or(Ok(()), |mode| self.target.restrict(path.as_str(), mode))
     }
 
-    /// Creates a file and its parent folders, and fills it from `content`. Returns the file's size in bytes.
-    ///
-    /// # Errors
-    /// [`UnpackError`]. `archive` is the name of the input, for the error message.
-    pub fn file(
+    /// Creates a file and its parent folders, and fills it from `content`. Returns the file's size in bytes. `archive` is
+    /// the name of the input, for error messages.
+    pub(crate) fn file(
         &mut self,
         path: &str,
-        executable: bool,
-        archive: &str,
-        content: &mut dyn Read,
-    ) -> Result<u64, UnpackError> {
-        self.file_with(path, Stamp { executable, ..Stamp::default() }, archive, content)
-    }
-
-    pub(super) fn file_with(
-        &mut self,
-        path: &str,
-        stamp: Stamp,
+        attributes: FileAttributes,
         archive: &str,
         content: &mut dyn Read,
     ) -> Result<u64, UnpackError> {
@@ -200,7 +181,7 @@ impl<'a> Sink<'a> {
             return self.leave_out(path, archive, content);
         }
         let path = self.admit(path)?;
-        let made = FileRecord::new(stamp, self.archive(path.as_str(), archive));
+        let made = FileRecord::new(attributes, self.archive(path.as_str(), archive));
         self.create(path.clone(), made)?;
         self.fill(&path, |_, _, buffer| {
             loop {
@@ -249,13 +230,13 @@ impl<'a> Sink<'a> {
             return Err(self.clash(&path, &path, made));
         }
         let dirs = self.target.create_dirs(parent(path.as_str()));
-        match dirs.and_then(|()| self.target.create(path.as_str(), made.stamp.executable)) {
+        match dirs.and_then(|()| self.target.create(path.as_str(), made.attributes.executable)) {
             Err(error @ (StoreError::Exists(_) | StoreError::WrongKind(..))) => {
                 Err(self.clash_with(&path, made).unwrap_or(UnpackError::Store(error)))
             }
             outcome => {
                 outcome?;
-                self.restrict(&path, made.stamp.mode)?;
+                self.restrict(&path, made.attributes.mode)?;
                 self.files.insert(path, made);
                 Ok(())
             }
@@ -281,7 +262,7 @@ impl<'a> Sink<'a> {
                 }
                 let made = self.files.get_mut(path).expect("it was made");
                 (made.size, made.hash) = (offset, hasher.finalize().into());
-                if let Some(modified_ns) = made.stamp.modified_ns {
+                if let Some(modified_ns) = made.attributes.modified_ns {
                     self.target.set_modified(modified_ns);
                 }
                 return Ok(offset);

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 
 use super::{
     Sink, UnpackError,
-    sink::Stamp,
+    sink::FileAttributes,
     sparse::{Keys, Sparse},
 };
 use crate::store::parent;
@@ -73,7 +73,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
             b'0' | b'7' | b'S' | 0 if !path.ends_with('/') => {
                 let in_header = || i64::try_from(number(&header[136..148])?).ok()?.checked_mul(SECOND_NS);
                 let executable = mode.is_some_and(|mode| mode & 0o100 != 0);
-                let stamp = Stamp { executable, mode, modified_ns: modified_ns.or_else(in_header) };
+                let attributes = FileAttributes { executable, mode, modified_ns: modified_ns.or_else(in_header) };
                 let (sparse, map_bytes) = match (sparse, kind) {
                     (_, b'S') => (Some(Sparse::read_gnu(&header, input, number).map_err(reading)?), 0),
                     (Some(keys), _) => {
@@ -90,9 +90,9 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
                     }
                     Some(sparse) => {
                         let bytes = sparse.bytes;
-                        into.file_with(name, stamp, archive, &mut sparse.expand(&mut data))? == bytes
+                        into.file(name, attributes, archive, &mut sparse.expand(&mut data))? == bytes
                     }
-                    None => into.file_with(name, stamp, archive, &mut data)? == data_bytes,
+                    None => into.file(name, attributes, archive, &mut data)? == data_bytes,
                 };
                 if !is_whole {
                     return Err(bad("it ends in a file"));
@@ -101,7 +101,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
             }
             b'5' | b'0' | 0 if size == 0 => {
                 if !name.is_empty() && name != "." {
-                    into.dir_with(name, mode)?;
+                    into.dir(name, mode)?;
                 }
             }
             b'1' | b'2' => {

@@ -16,7 +16,7 @@ fn unpack_with(files: &[(&str, &[u8])], limits: Limits) -> Result<SimStore, Unpa
         write_new(&disk, &path, bytes).expect("writes");
     }
     create_dirs(&disk, "out").expect("makes");
-    unpack_from(&disk, &StoreSource::new(&disk, "p")?, "out", &Archives::ALL, limits, &Cancel::default())?;
+    unpack_from(&disk, &StoreSource::new(&disk, "p")?, "out", &Archives, limits, &Cancel::default())?;
     Ok(disk)
 }
 

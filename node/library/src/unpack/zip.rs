@@ -8,7 +8,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use deflate64::Deflate64Decoder;
 use flate2::{Crc, CrcReader, bufread::DeflateDecoder};
 
-use super::{ReadSeek, Sink, UnpackError, archives::Compression, sink::Stamp};
+use super::{ReadSeek, Sink, UnpackError, archives::Compression, sink::FileAttributes};
 use crate::store::parent;
 
 const END: u32 = 0x0605_4b50;
@@ -88,7 +88,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
         let is_link = match entry.mode & 0o170_000 {
             0o040_000 | 0 | 0o100_000 if path.ends_with('/') || entry.is_dir => {
                 if !name.is_empty() {
-                    into.dir_with(name, Some(entry.mode))?;
+                    into.dir(name, Some(entry.mode))?;
                 }
                 continue;
             }
@@ -118,9 +118,12 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
             into.link(name, parent(name), &String::from_utf8_lossy(&to), archive)?;
             to.len() as u64
         } else {
-            let stamp =
-                Stamp { executable: entry.mode & 0o100 != 0, mode: Some(entry.mode), modified_ns: entry.modified_ns };
-            into.file_with(name, stamp, archive, &mut checked)?
+            let attributes = FileAttributes {
+                executable: entry.mode & 0o100 != 0,
+                mode: Some(entry.mode),
+                modified_ns: entry.modified_ns,
+            };
+            into.file(name, attributes, archive, &mut checked)?
         };
         if size != entry.size || checked.crc().sum() != entry.crc {
             return Err(bad("a file is damaged"));

@@ -1,7 +1,7 @@
 //! Reads what earlier versions have stored in a library.
 //!
 //! - 0.1.0 wrote no receipt for a fetched folder, which [`rebuild`](crate::scan::rebuild) finds again, and no inventory of an
-//!   installation. It unpacked as [`Archives::ALL`](crate::unpack::Archives::ALL) does. Its [`Index`](crate::scan::Index) has
+//!   installation. It unpacked as [`Archives`](crate::unpack::Archives) does. Its [`Index`](crate::scan::Index) has
 //!   no row that marks the format, and its ids ignore empty folders.
 //! - Early versions recorded no [home](super::home) of a fetched folder.
 //! - Up to 0.2.0, a transfer was put in place as a package: see [`senders`], [`links`] and [`received_folders`]. It had no terms.

@@ -118,10 +118,10 @@ fn fetch(
 }
 
 const COPY: Option<(&dyn Unpacker, Limits)> =
-    Some((&Archives::COPY, Limits { bytes_max: 1 << 20, entries_max: 100, ratio_max: 10 }));
+    Some((&Archives, Limits { bytes_max: 1 << 20, entries_max: 100, ratio_max: 10 }));
 
 fn install(library: &Arc<Library<SimStore>>, origin: &Origin) -> Result<(), TransactionError> {
-    library.install("p", origin.id(), (&Archives::COPY, Limits::default()), &Cancel::default()).map(drop)
+    library.install("p", origin.id(), (&Archives, Limits::default()), &Cancel::default()).map(drop)
 }
 
 /// A library with the package in place.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     scan::{self, Index},
-    unpack::{Sink, Source, UnpackError},
+    unpack::{Sink, Source, UnpackError, sink::FileAttributes},
 };
 
 #[test]
@@ -29,9 +29,9 @@ fn cancelled_install_leaves_nothing() {
     struct Cancels(Cancel);
     impl Unpacker for Cancels {
         fn unpack(&self, _package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
-            into.file("a/b", false, "a/b", &mut &b"content"[..])?;
+            into.file("a/b", FileAttributes::default(), "a/b", &mut &b"content"[..])?;
             self.0.cancel();
-            into.file("c", false, "c", &mut &b"content"[..]).map(|_| ())
+            into.file("c", FileAttributes::default(), "c", &mut &b"content"[..]).map(|_| ())
         }
     }
     let origin = Origin::new(1);
@@ -339,8 +339,8 @@ fn failed_install_leaves_nothing_in_the_package() {
     struct Fails;
     impl Unpacker for Fails {
         fn unpack(&self, _package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError> {
-            into.file("half", false, "half", &mut &b"content"[..])?;
-            into.dir("../out")
+            into.file("half", FileAttributes::default(), "half", &mut &b"content"[..])?;
+            into.dir("../out", None)
         }
     }
     let origin = Origin::new(1);

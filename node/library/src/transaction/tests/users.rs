@@ -297,7 +297,7 @@ fn renamed_folder_and_its_installation_are_the_users() {
     let library = open(&disk);
     disk.rename("p", "P").expect("renames");
     let before = disk.image();
-    let install = library.install("P", origin.id(), (&Archives::COPY, Limits::default()), &Cancel::default()).map(drop);
+    let install = library.install("P", origin.id(), (&Archives, Limits::default()), &Cancel::default()).map(drop);
     let download = library.download("P", Arc::clone(&origin.manifest)).map(drop);
     for outcome in [library.remove("P"), library.uninstall("P"), install, download] {
         assert!(matches!(outcome, Err(TransactionError::NotOwned(_))), "{outcome:?}");

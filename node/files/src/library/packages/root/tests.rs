@@ -90,8 +90,7 @@ fn users_file_whose_name_is_no_text_is_kept() {
     let dir = tempfile::tempdir().expect("a folder");
     let root = with(dir.path(), "p", "p");
     let (_, local) = root.packages().iter().next().map(|(name, local)| (name.clone(), local.clone())).expect("one");
-    let install =
-        || root.library.install("p", local.package(), (&Archives::COPY, Limits::default()), &Cancel::default());
+    let install = || root.library.install("p", local.package(), (&Archives, Limits::default()), &Cancel::default());
     install().expect("installs");
     let odd = dir.path().join("p/local").join(OsStr::from_bytes(b"caf\xe9"));
     // Some disks have no such names.
