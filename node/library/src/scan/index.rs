@@ -14,6 +14,7 @@ use crate::{
     manifest::{FileEntry, Manifest},
     piece::{FileHashes, Hash},
     store::{Metadata, Store, StoreError, path_of, read_all, replace_file},
+    transaction::legacy,
 };
 
 /// Largest index that is read or written, in bytes. Each file takes about 150 bytes, plus 32 bytes per MiB of its size.
@@ -22,7 +23,7 @@ pub const INDEX_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// it may change again without getting a new timestamp.
 pub(crate) const TICK_NS: i128 = 2_000_000_000;
 
-/// The path in the index's first row, which marks the format. An index without this row predates support for empty folders.
+/// The path in the index's first row, which marks the format. Some stored indexes lack that row: see [`legacy`].
 const FORMAT: &str = "";
 
 /// File hashes by path, with the size, time and inode that show whether a file has changed.
@@ -176,7 +177,7 @@ impl Index {
         let without_folders = if rows.first().is_some_and(|row| is_mark(&row) && row.0 == FORMAT) {
             rows.iter().filter(is_mark).filter_map(|row| Some(row.0.strip_suffix('/')?.to_owned())).collect()
         } else {
-            rows.iter().filter_map(|row| Some(row.0.split_once('/')?.0.to_owned())).collect()
+            legacy::packages_without_folders(rows.iter().map(|row| row.0.as_str()))
         };
         let known = |(path, size, modified_ns, inode, root, pieces): Row| {
             let root: Hash = root.into_vec().try_into().ok()?;

@@ -10,10 +10,8 @@ use super::{
 
 pub mod index;
 mod links;
-mod rebuild;
 
 pub use index::Index;
-pub use rebuild::rebuild;
 
 /// The file that holds a package's manifest, and so its file modes, on a disk that cannot store modes.
 pub(super) const KEPT_MANIFEST: &str = ".banyan-manifest";
@@ -227,7 +225,7 @@ pub fn scan_contents<S: Store>(
 }
 
 /// The hashes of a file of the package in `dir`: from the index, or read and added to it.
-fn hash_file<S: Store>(
+pub(crate) fn hash_file<S: Store>(
     store: &S,
     dir: &str,
     Found { path, place, metadata }: &Found,
@@ -267,7 +265,7 @@ fn hash_file<S: Store>(
 
 /// The manifest that was saved with a package on a disk without file modes. On such a disk all files have the same
 /// executable bit, so the result is `None` if the bits of `files` differ.
-fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<Manifest>, ScanError> {
+pub(crate) fn kept_modes<S: Store>(store: &S, dir: &str, files: &[Found]) -> Result<Option<Manifest>, ScanError> {
     let is_mixed = files.windows(2).any(|pair| pair[0].metadata.executable != pair[1].metadata.executable);
     if is_mixed {
         return Ok(None);

@@ -56,7 +56,7 @@ mod intent;
 mod inventory;
 mod kept;
 mod layout;
-mod legacy;
+pub(crate) mod legacy;
 mod rebase;
 mod receipt;
 pub(crate) mod received;
@@ -76,6 +76,7 @@ pub use super::cancel::Cancel;
 pub use download::Download;
 pub use intent::Intent;
 pub use layout::{INSTALLED_DIR, LibraryId, OWN_DIR};
+pub use legacy::rebuild_manifest;
 pub use recovery::{Recovered, Recovery};
 pub use {
     home::{HOME, Whereabouts},

@@ -1,8 +1,8 @@
 //! Reads what earlier versions have stored in a library.
 //!
-//! - 0.1.0 wrote no receipt for a fetched folder, which [`rebuild`](crate::scan::rebuild) finds again, and no inventory of an
+//! - 0.1.0 wrote no receipt for a fetched folder, which [`rebuild_manifest`] finds again, and no inventory of an
 //!   installation. It unpacked as [`Archives`](crate::unpack::Archives) does. Its [`Index`](crate::scan::Index) has
-//!   no row that marks the format, and its ids ignore empty folders.
+//!   no entry that marks the format, and its ids ignore empty folders.
 //! - Early versions recorded no [home](super::home) of a fetched folder.
 //! - Up to 0.2.0, a transfer was put in place as a package: see [`senders`], [`links`] and [`received_folders`]. It had no terms.
 //! - The record of a received folder from 0.3.0 has empty options, and a plan from then has no groups. Only that version uses the fourth
@@ -10,11 +10,13 @@
 //! - Up to 0.5.0, the word `guarded` in the terms of a transfer without `--delete` allowed some removals. It now allows none.
 
 pub(super) mod links;
+mod rebuild;
 pub(super) mod received_folders;
 mod senders;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
+pub use self::rebuild::rebuild_manifest;
 pub(super) use self::senders::is_version_file;
 use super::{
     Cancel, HOME, Library, TransactionError, Whereabouts,
@@ -25,6 +27,11 @@ use crate::{
     store::{Store, path_of, replace_file},
     unpack::{self, Limits, Unpacker},
 };
+
+/// The packages whose ids ignore empty folders, for an index of version 0.1.0 with the file `paths`: all of them.
+pub(crate) fn packages_without_folders<'a>(paths: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
+    paths.filter_map(|path| Some(path.split_once('/')?.0.to_owned())).collect()
+}
 
 impl<S: Store> Library<S> {
     /// Creates the missing inventory of a `local/` that version 0.1.0 installed. The files are found by a dry run of

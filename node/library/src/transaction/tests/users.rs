@@ -145,8 +145,9 @@ fn folder_without_a_receipt_is_recognised_among_users_files() {
         disk.remove_file(record).expect("removes");
     }
     let fetched_ns = disk.metadata("p/.banyan-package").expect("looks").expect("is there").modified_ns;
-    let rebuild =
-        || scan::rebuild(&disk, "p", (manifest.id(), fetched_ns), &mut Index::default(), 0, |_| true).expect("reads");
+    let rebuild = || {
+        rebuild_manifest(&disk, "p", (manifest.id(), fetched_ns), &mut Index::default(), 0, |_| true).expect("reads")
+    };
     for path in ["p/logs/today", "p/saves/1", "p/a/notes"] {
         write(&disk, path, b"mine");
         assert_eq!(rebuild().as_ref(), Some(&*manifest), "with {path}");

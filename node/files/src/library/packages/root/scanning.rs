@@ -15,7 +15,9 @@ use banyan_library::{
     path::OWN_PREFIX,
     scan::{self, Contents, Index, ScanError},
     store::{Kind, Store, StoreError, path_of, read_all},
-    transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError},
+    transaction::{
+        Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError, rebuild_manifest,
+    },
     version_file::{Title, TitleError, VERSION_FILE, VERSION_FILE_BYTES_MAX, is_version_file_name},
 };
 use banyan_system::{lock, logging};
@@ -350,7 +352,7 @@ impl Root {
     ) -> Result<Option<Arc<Receipt>>, ReadError> {
         let store = self.library.store();
         let fetched_ns = store.metadata(&path_of(folder, PACKAGE_MARKER))?.map_or(0, |marker| marker.modified_ns);
-        let manifest = match scan::rebuild(store, folder, (package, fetched_ns), index, now_ns(), |_| keep_going()) {
+        let manifest = match rebuild_manifest(store, folder, (package, fetched_ns), index, now_ns(), |_| keep_going()) {
             Err(error) if !keep_going() => return Err(error.into()),
             found => found.ok().flatten(),
         };

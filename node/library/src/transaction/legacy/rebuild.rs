@@ -5,10 +5,10 @@
 
 use banyan_gossip::sort;
 
-use super::{Found, Index, ScanError, hash_file, kept_modes};
 use crate::{
     manifest::{FILES_MAX, FileEntry, MODE_FILE, MODE_PROGRAM, Manifest, PackageId},
     path::PackagePath,
+    scan::{Found, Index, ScanError, hash_file, kept_modes},
     store::{Kind, Store, TREE_DEPTH_MAX, path_of},
 };
 
@@ -19,11 +19,11 @@ const UNCERTAIN_MAX: usize = 10;
 
 /// Finds the manifest with the id `package` among the files in `dir`, which were fetched at `fetched_ns`. `None` if
 /// files of the package are changed or missing, or cannot be distinguished from the user's. The other arguments are
-/// those of [`scan`](super::scan).
+/// those of [`scan`](crate::scan::scan).
 ///
 /// # Errors
 /// [`ScanError`].
-pub fn rebuild<S: Store>(
+pub fn rebuild_manifest<S: Store>(
     store: &S,
     dir: &str,
     (package, fetched_ns): (PackageId, i128),
