@@ -135,6 +135,7 @@ impl Receiver {
         let users = library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
         // A failure must not stop the removal, which may be meant to make room on a full disk.
         if job.kind == Kind::Remove
+            && !purges
             && let Err(error) = root.save_removal(folder, &job.name)
         {
             logging::info!(folder, %error, "cannot record which package a folder is kept for");

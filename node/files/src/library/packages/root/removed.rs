@@ -3,7 +3,7 @@
 //! The next download of that name takes such a folder over. The folder's name does not say whose it is: `Doom (2)` may be the
 //! second choice for `Doom`, a title of its own, or the user's copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_system::lock;
 
@@ -19,7 +19,8 @@ impl Root {
         let _alone = lock(&self.lists_lock);
         let mut removed: BTreeMap<String, String> = REMOVED.load(&self.library, &self.path)?;
         // A package that is still in place may be in the middle of its own removal.
-        removed.retain(|other, _| self.has_kept_files(other) || self.packages().contains_key(other));
+        let in_place: BTreeSet<String> = self.packages().keys().cloned().collect();
+        removed.retain(|other, _| in_place.contains(other) || self.has_kept_files(other));
         removed.insert(folder.to_owned(), name.to_owned());
         REMOVED.save(&self.library, &removed)
     }
