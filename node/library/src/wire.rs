@@ -2,8 +2,8 @@
 //!
 //! The node that opens a stream sends the requests, and the other node responds. A frame is its kind (a byte), the
 //! length of its body (u32 BE), and the body:
-//! - control: an [`Ask`] or an [`Answer`] as CBOR;
-//! - chunk: the request's id (u64 BE), then bytes of the response, whose size [`Answer::Blob`] has announced;
+//! - control: a [`Request`] or a [`Response`] as CBOR;
+//! - chunk: the request's id (u64 BE), then bytes of the response, whose size [`Response::Blob`] has announced;
 //! - block: a [`Block`], then bytes of the piece, exactly as stored on the disk;
 //! - zeros: a [`Block`], then a count (u32 BE) of zero bytes in the piece. The zeros themselves are not sent.
 //!
@@ -27,7 +27,7 @@ pub const HEAD_BYTES: usize = 5;
 pub const CONTROL_BYTES_MAX: u32 = 64 * 1024;
 /// Largest chunk, without its id.
 pub const CHUNK_BYTES: usize = 128 * 1024;
-/// Maximum number of ranges in an [`Answer::Has`].
+/// Maximum number of ranges in a [`Response::Has`].
 pub const RANGES_MAX: usize = 4096;
 /// Maximum number of peers that an offer names.
 pub const OFFER_PEERS_MAX: usize = 64;
@@ -77,30 +77,31 @@ pub struct Head {
     pub bytes: u32,
 }
 
-/// A request. The first field of each variant is the request id.
+/// A request. The requester chooses the `id`, which the responses repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
+pub enum Request {
     /// Requests a blob, such as a catalog or a manifest.
-    Query(u64, Query),
-    /// Subscribes to the set of pieces that the peer has of a package. Answered by a blob with the current set, and
-    /// then by [`Answer::Has`] as pieces arrive.
-    Follow(u64, PackageId),
-    /// Ends an [`Ask::Follow`] subscription.
-    Unfollow(u64),
-    /// Requests a range of pieces: (request id, package, first piece, number of pieces).
-    Pieces(u64, PackageId, u32, u32),
-    /// Cancels one piece of an earlier request: (id of that request, piece).
-    Cancel(u64, u32),
-    /// Offers a package to the peer. Answered by [`Answer::Push`] whenever the state changes, and by [`Answer::Has`] as
-    /// pieces arrive, until [`Ask::Unfollow`].
-    Push(u64, Offer),
-    /// Tells the peer to install the package of the push with this request id, since enough targets are ready.
-    Install(u64),
-    /// Cancels a push. The peer removes the fetched data, unless the package is already in place.
-    Withdraw(u64),
+    Query { id: u64, query: Query },
+    /// Subscribes to the set of pieces that the peer has of `package`. Answered by a blob with the current set, and
+    /// then by [`Response::Has`] as pieces arrive.
+    Follow { id: u64, package: PackageId },
+    /// Ends the [`Request::Follow`] or [`Request::Push`] with this `id`.
+    Unfollow { id: u64 },
+    /// Requests `count` pieces of `package`, from the piece `first` on.
+    Pieces { id: u64, package: PackageId, first: u32, count: u32 },
+    /// Cancels one `piece` of the earlier request with this `id`.
+    Cancel { id: u64, piece: u32 },
+    /// Offers a package to the peer. Answered by [`Response::Push`] whenever the state changes, and by [`Response::Has`] as
+    /// pieces arrive, until [`Request::Unfollow`].
+    Push { id: u64, offer: Offer },
+    /// Tells the peer to install the package of the push with this `id`, since enough targets are ready.
+    Install { id: u64 },
+    /// Cancels the push with this `id`. The peer removes the fetched data, unless the package is already in place.
+    Withdraw { id: u64 },
 }
 
-/// What an [`Ask::Query`] requests. The answer is a blob, or [`Answer::Gone`].
+/// What a [`Request::Query`] requests. The answer is a blob, or [`Response::Gone`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// The catalog with this digest.
@@ -169,7 +170,7 @@ pub struct Offer {
     pub name: String,
     /// The package's version.
     pub version: String,
-    /// Whether the peer is to install the package. It waits for [`Ask::Install`] before it does so.
+    /// Whether the peer is to install the package. It waits for [`Request::Install`] before it does so.
     pub install: bool,
     /// Other targets of the push, which will soon have pieces of the package; at most [`OFFER_PEERS_MAX`].
     pub peers: Vec<PeerId>,
@@ -180,7 +181,7 @@ pub struct Offer {
 pub enum PushState {
     /// The peer is fetching.
     Fetching,
-    /// The peer has all pieces, and waits for [`Ask::Install`].
+    /// The peer has all pieces, and waits for [`Request::Install`].
     Ready,
     /// The package is in place, and installed if that was asked.
     Done,
@@ -190,21 +191,22 @@ pub enum PushState {
     Failed(String),
 }
 
-/// A response. The first field of each variant is the id of the request.
+/// A response to the request with the same `id`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
-    /// Announces a blob, which follows in chunks: (request id, size in bytes).
-    Blob(u64, u64),
-    /// The peer has new pieces: (request id, ranges). Each range is (first piece, exclusive end).
-    Has(u64, Vec<(u32, u32)>),
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
+pub enum Response {
+    /// Announces a blob of `bytes` bytes, which follows in chunks.
+    Blob { id: u64, bytes: u64 },
+    /// The peer has new pieces. Each of the `ranges` is (first piece, exclusive end).
+    Has { id: u64, ranges: Vec<(u32, u32)> },
     /// The end of the response to a request. The peer does not have the pieces that it has not sent.
-    End(u64),
-    /// The peer is too busy to serve the request: (request id, milliseconds after which to retry).
-    Busy(u64, u32),
+    End { id: u64 },
+    /// The peer is too busy to serve the request, which may be repeated after `after_ms` milliseconds.
+    Busy { id: u64, after_ms: u32 },
     /// The peer does not have the requested item, or no longer has it.
-    Gone(u64),
+    Gone { id: u64 },
     /// The peer's progress with a pushed package.
-    Push(u64, PushState),
+    Push { id: u64, state: PushState },
 }
 
 /// The header of a block.
@@ -256,7 +258,7 @@ fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, WireError> {
     if bytes.is_empty() { Ok(message) } else { Err(WireError::Malformed("bytes follow it".to_owned())) }
 }
 
-impl Ask {
+impl Request {
     /// Appends the request to `out` as a frame.
     pub fn put(&self, out: &mut Vec<u8>) {
         put_control(out, self);
@@ -268,10 +270,10 @@ impl Ask {
     /// [`WireError::Malformed`].
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         match decode(bytes)? {
-            Self::Push(_, offer) if offer.peers.len() > OFFER_PEERS_MAX => {
+            Self::Push { offer, .. } if offer.peers.len() > OFFER_PEERS_MAX => {
                 Err(WireError::Malformed("too many peers".into()))
             }
-            ask => Ok(ask),
+            request => Ok(request),
         }
     }
 }
@@ -299,20 +301,22 @@ impl Query {
     }
 }
 
-impl Answer {
-    /// Appends the answer to `out` as a frame.
+impl Response {
+    /// Appends the response to `out` as a frame.
     pub fn put(&self, out: &mut Vec<u8>) {
         put_control(out, self);
     }
 
-    /// Decodes an answer from the body of a control frame.
+    /// Decodes a response from the body of a control frame.
     ///
     /// # Errors
     /// [`WireError::Malformed`].
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         match decode(bytes)? {
-            Self::Has(_, ranges) if ranges.len() > RANGES_MAX => Err(WireError::Malformed("too many ranges".into())),
-            answer => Ok(answer),
+            Self::Has { ranges, .. } if ranges.len() > RANGES_MAX => {
+                Err(WireError::Malformed("too many ranges".into()))
+            }
+            response => Ok(response),
         }
     }
 }
@@ -420,30 +424,36 @@ mod tests {
     #[test]
     fn messages_are_read_as_they_were_written() {
         let package = PackageId([7; 32]);
-        for ask in [
-            Ask::Query(1, Query::Catalog([9; 32])),
-            Ask::Query(2, Query::Manifest(package)),
-            Ask::Query(2, Query::Platform),
-            Ask::Follow(3, package),
-            Ask::Unfollow(3),
-            Ask::Pieces(u64::MAX, package, 5, u32::MAX),
-            Ask::Cancel(4, 5),
-            Ask::Push(5, offer(OFFER_PEERS_MAX)),
-            Ask::Install(5),
-            Ask::Withdraw(5),
+        for request in [
+            Request::Query { id: 1, query: Query::Catalog([9; 32]) },
+            Request::Query { id: 2, query: Query::Manifest(package) },
+            Request::Query { id: 2, query: Query::Platform },
+            Request::Follow { id: 3, package },
+            Request::Unfollow { id: 3 },
+            Request::Pieces { id: u64::MAX, package, first: 5, count: u32::MAX },
+            Request::Cancel { id: 4, piece: 5 },
+            Request::Push { id: 5, offer: offer(OFFER_PEERS_MAX) },
+            Request::Install { id: 5 },
+            Request::Withdraw { id: 5 },
         ] {
             let mut frame = Vec::new();
-            ask.put(&mut frame);
+            request.put(&mut frame);
             assert_eq!(head(&frame).kind, Kind::Control);
-            assert_eq!(Ask::decode(&frame[HEAD_BYTES..]), Ok(ask));
+            assert_eq!(Request::decode(&frame[HEAD_BYTES..]), Ok(request));
         }
         let most = vec![(u32::MAX, u32::MAX); RANGES_MAX];
-        let refused = Answer::Push(6, PushState::Refused("no".to_owned()));
-        for answer in [Answer::Blob(1, u64::MAX), Answer::Has(2, most), Answer::End(3), Answer::Busy(4, 5), refused] {
+        let refused = Response::Push { id: 6, state: PushState::Refused("no".to_owned()) };
+        for response in [
+            Response::Blob { id: 1, bytes: u64::MAX },
+            Response::Has { id: 2, ranges: most },
+            Response::End { id: 3 },
+            Response::Busy { id: 4, after_ms: 5 },
+            refused,
+        ] {
             let mut frame = Vec::new();
-            answer.put(&mut frame);
+            response.put(&mut frame);
             assert_eq!(head(&frame).kind, Kind::Control);
-            assert_eq!(Answer::decode(&frame[HEAD_BYTES..]), Ok(answer));
+            assert_eq!(Response::decode(&frame[HEAD_BYTES..]), Ok(response));
         }
         let block = Block { id: u64::MAX - 1, piece: 7, offset: u32::MAX };
         let mut frame = Vec::new();
@@ -461,8 +471,8 @@ mod tests {
     #[test]
     fn frames_and_blobs_are_bounded() {
         let mut frame = Vec::new();
-        Ask::Push(1, offer(OFFER_PEERS_MAX + 1)).put(&mut frame);
-        assert!(Ask::decode(&frame[HEAD_BYTES..]).is_err());
+        Request::Push { id: 1, offer: offer(OFFER_PEERS_MAX + 1) }.put(&mut frame);
+        assert!(Request::decode(&frame[HEAD_BYTES..]).is_err());
         let head = |kind, bytes: u32| {
             let mut head = [kind; HEAD_BYTES];
             head[1..].copy_from_slice(&bytes.to_be_bytes());
@@ -491,7 +501,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_a_message_or_an_error(bytes in any::<Vec<u8>>(), head in any::<[u8; HEAD_BYTES]>()) {
-            let _ = (Ask::decode(&bytes), Answer::decode(&bytes), Head::decode(head));
+            let _ = (Request::decode(&bytes), Response::decode(&bytes), Head::decode(head));
         }
     }
 }

@@ -13,7 +13,7 @@ use banyan_library::{
     transaction::Cancel,
     unpack::{Archives, Installer, Limits, ReadSeek, Sink, Source, SourceFile, Target, UnpackError, Unpacker},
     version_file::Title,
-    wire::{Answer, Ask, Head},
+    wire::{Head, Request, Response},
 };
 
 /// Manifests: one that can be read has one form.
@@ -40,13 +40,13 @@ pub fn catalog(data: &[u8]) {
 
 /// The frames of the library's streams.
 pub fn wire(data: &[u8]) {
-    if let Ok(ask) = Ask::decode(data) {
+    if let Ok(request) = Request::decode(data) {
         let mut bytes = Vec::new();
-        ask.put(&mut bytes);
+        request.put(&mut bytes);
     }
-    if let Ok(answer) = Answer::decode(data) {
+    if let Ok(response) = Response::decode(data) {
         let mut bytes = Vec::new();
-        answer.put(&mut bytes);
+        response.put(&mut bytes);
     }
     if let Some(head) = data.first_chunk() {
         let _ = Head::decode(*head);

@@ -8,7 +8,7 @@ use banyan_library::{
     path::PackagePath,
     piece::{FileHasher, PIECE_BYTES},
     serve::BLOCK_BYTES,
-    wire::{Answer, BLOCK_HEAD_BYTES, Block, HEAD_BYTES, Head, Kind as Frame, put_chunk},
+    wire::{BLOCK_HEAD_BYTES, Block, HEAD_BYTES, Head, Kind as Frame, Response, put_chunk},
 };
 use banyan_node::Library;
 use banyan_system::lock;
@@ -189,19 +189,19 @@ impl Liar {
     }
 
     fn put_other(&self, lie: Lie, head: Head, frame: &[u8], said: &mut Vec<u8>) {
-        let answer = (head.kind == Frame::Control).then(|| Answer::decode(&frame[HEAD_BYTES..]).expect("own words"));
+        let answer = (head.kind == Frame::Control).then(|| Response::decode(&frame[HEAD_BYTES..]).expect("own words"));
         match (lie, answer) {
-            (Lie::Stalls, Some(Answer::End(_))) => {}
+            (Lie::Stalls, Some(Response::End { .. })) => {}
             // The set of pieces takes less.
-            (Lie::OtherManifest, Some(Answer::Blob(id, 65..))) => {
+            (Lie::OtherManifest, Some(Response::Blob { id, bytes: 65.. })) => {
                 let other = manifest(&content(PIECE_BYTES as usize + 5)).encode();
-                Answer::Blob(id, other.len() as u64).put(said);
+                Response::Blob { id, bytes: other.len() as u64 }.put(said);
                 put_chunk(said, id, &other);
                 lock(&self.told).manifests += 1;
             }
             (Lie::OtherManifest, None) if frame.len() > 2 * HEAD_BYTES + 64 => {}
-            (Lie::LongManifest, Some(Answer::Blob(id, 65..))) => {
-                Answer::Blob(id, u64::MAX).put(said);
+            (Lie::LongManifest, Some(Response::Blob { id, bytes: 65.. })) => {
+                Response::Blob { id, bytes: u64::MAX }.put(said);
                 lock(&self.told).manifests += 1;
             }
             _ => said.extend_from_slice(frame),

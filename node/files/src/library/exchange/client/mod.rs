@@ -24,7 +24,7 @@ use banyan_library::{
     download::{End, RequestId},
     manifest::Manifest,
     piece::Piece,
-    wire::{Ask, Offer, PushState, WireError},
+    wire::{Offer, PushState, Request, WireError},
 };
 use banyan_system::{lock, logging};
 use futures::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -334,8 +334,8 @@ impl PeerClient {
                 }
             }
             Command::Cancel(job, request, piece) => table.cancel(job, request, piece, out),
-            Command::Install(job) => table.follow(job).map(Ask::Install).iter().for_each(|ask| ask.put(out)),
-            Command::Withdraw(job) => table.follow(job).map(Ask::Withdraw).iter().for_each(|ask| ask.put(out)),
+            Command::Install(job) => table.follow(job).into_iter().for_each(|id| Request::Install { id }.put(out)),
+            Command::Withdraw(job) => table.follow(job).into_iter().for_each(|id| Request::Withdraw { id }.put(out)),
             Command::Query(query) => table.query(query, out),
         }
     }

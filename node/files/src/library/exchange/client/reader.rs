@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     download::RequestId,
     piece::Piece,
-    wire::{Answer, BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, WireError},
+    wire::{BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, Response, WireError},
 };
 use banyan_system::{activity::Activity, lock};
 use bytes::Bytes;
@@ -74,7 +74,7 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
             self.read_exact(&mut frame).await?;
             let event = match (head.kind, frame.split_first_chunk::<CHUNK_HEAD_BYTES>()) {
                 (Frame::Chunk, Some((id, bytes))) => lock(self.table).on_chunk(u64::from_be_bytes(*id), bytes)?,
-                _ => lock(self.table).on_answer(Answer::decode(&frame)?)?,
+                _ => lock(self.table).on_answer(Response::decode(&frame)?)?,
             };
             if let Some((attached, event)) = event {
                 self.tell(&attached.events, event).await;

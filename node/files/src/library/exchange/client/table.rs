@@ -9,7 +9,7 @@ use banyan_library::{
     bitfield::PieceSet,
     download::{End, RequestId},
     piece::Piece,
-    wire::{Answer, Ask, Blob, Offer, WireError},
+    wire::{Blob, Offer, Request, Response, WireError},
 };
 
 use super::{Attachment, OpenQuery, SourceEvent};
@@ -40,8 +40,8 @@ impl Table {
     pub(crate) fn attach(&mut self, job: u64, attached: Attachment, out: &mut Vec<u8>) {
         let id = self.id();
         match &attached.offer {
-            Some(offer) => Ask::Push(id, Offer::clone(offer)),
-            None => Ask::Follow(id, attached.manifest.id()),
+            Some(offer) => Request::Push { id, offer: Offer::clone(offer) },
+            None => Request::Follow { id, package: attached.manifest.id() },
         }
         .put(out);
         self.follows.insert(id, (job, attached, Blob::default()));
@@ -55,12 +55,12 @@ impl Table {
     pub(crate) fn detach(&mut self, job: u64, out: &mut Vec<u8>) {
         let follows = self.follows.iter().filter(|(_, (other, ..))| *other == job);
         for id in follows.map(|(id, _)| *id).collect::<Vec<_>>() {
-            Ask::Unfollow(id).put(out);
+            Request::Unfollow { id }.put(out);
             self.follows.remove(&id);
         }
         // Blocks that are already in flight still arrive, and are dropped.
         for (id, (_, _, _, pieces)) in self.requests.iter().filter(|(_, (other, ..))| *other == job) {
-            pieces.clone().for_each(|piece| Ask::Cancel(*id, piece).put(out));
+            pieces.clone().for_each(|piece| Request::Cancel { id: *id, piece }.put(out));
         }
         self.ids.retain(|(other, _), _| *other != job);
     }
@@ -69,7 +69,7 @@ impl Table {
         // Drop the queries whose callers have given up, or they would pile up for a silent peer.
         self.queries.retain(|_, (query, _)| !query.answer.is_closed());
         let id = self.id();
-        Ask::Query(id, query.what).put(out);
+        Request::Query { id, query: query.what }.put(out);
         self.queries.insert(id, (query, Blob::default()));
     }
 
@@ -82,14 +82,15 @@ impl Table {
         out: &mut Vec<u8>,
     ) {
         let id = self.id();
-        Ask::Pieces(id, attached.manifest.id(), pieces.start, pieces.end - pieces.start).put(out);
+        Request::Pieces { id, package: attached.manifest.id(), first: pieces.start, count: pieces.end - pieces.start }
+            .put(out);
         self.requests.insert(id, (job, request, attached.clone(), pieces));
         self.ids.insert((job, request), id);
     }
 
     pub(crate) fn cancel(&self, job: u64, request: RequestId, piece: Piece, out: &mut Vec<u8>) {
         if let Some(id) = self.ids.get(&(job, request)) {
-            Ask::Cancel(*id, piece.0).put(out);
+            Request::Cancel { id: *id, piece: piece.0 }.put(out);
         }
     }
 
@@ -101,10 +102,10 @@ impl Table {
         Ok(Some((attached, SourceEvent::Ended(request, end))))
     }
 
-    pub(super) fn on_answer(&mut self, answer: Answer) -> Result<JobEvent, WireError> {
+    pub(super) fn on_answer(&mut self, answer: Response) -> Result<JobEvent, WireError> {
         let unasked = || WireError::Unasked("an answer to what was not asked");
         match answer {
-            Answer::Blob(id, bytes) => {
+            Response::Blob { id, bytes } => {
                 if let Some((query, blob)) = self.queries.get_mut(&id) {
                     blob.expect(bytes, query.what.answer_bytes_max())?;
                 } else if let Some((_, attached, blob)) = self.follows.get_mut(&id) {
@@ -114,16 +115,16 @@ impl Table {
                 }
                 self.on_chunk(id, &[])
             }
-            Answer::Has(id, ranges) => {
+            Response::Has { id, ranges } => {
                 Ok(self.follows.get(&id).map(|(_, attached, _)| (attached.clone(), SourceEvent::Has(ranges))))
             }
-            Answer::Push(id, state) => {
+            Response::Push { id, state } => {
                 let pushed = self.follows.get(&id).filter(|(_, attached, _)| attached.offer.is_some());
                 Ok(pushed.map(|(_, attached, _)| (attached.clone(), SourceEvent::Push(state))))
             }
-            Answer::End(id) => self.finish(id, End::Sent),
-            Answer::Busy(id, after_ms) => self.finish(id, End::Busy(Duration::from_millis(after_ms.into()))),
-            Answer::Gone(id) => {
+            Response::End { id } => self.finish(id, End::Sent),
+            Response::Busy { id, after_ms } => self.finish(id, End::Busy(Duration::from_millis(after_ms.into()))),
+            Response::Gone { id } => {
                 if let Some((_, attached, _)) = self.follows.remove(&id) {
                     return Ok(Some((attached, SourceEvent::Down)));
                 }

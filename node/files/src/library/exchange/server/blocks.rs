@@ -6,7 +6,7 @@ use banyan_library::{
     is_zero,
     manifest::PackageId,
     piece::Piece,
-    wire::{Answer, Block},
+    wire::{Block, Response},
 };
 use banyan_proto::streams::Batch;
 use bytes::Bytes;
@@ -37,7 +37,7 @@ pub(crate) fn encode(parts: Vec<Part>, gone: &mut BTreeSet<u64>, buffers: &Buffe
         let (id, content) = match part {
             Part::End(id) => {
                 if !gone.remove(&id) {
-                    Answer::End(id).put(&mut head);
+                    Response::End { id }.put(&mut head);
                 }
                 continue;
             }
@@ -62,7 +62,7 @@ pub(crate) fn encode(parts: Vec<Part>, gone: &mut BTreeSet<u64>, buffers: &Buffe
                 head.clear();
             }
             None => {
-                Answer::Gone(id).put(&mut head);
+                Response::Gone { id }.put(&mut head);
                 gone.insert(id);
             }
         }

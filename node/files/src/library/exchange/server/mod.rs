@@ -13,7 +13,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     Query,
-    wire::{Answer, Ask, HEAD_BYTES, Head, Kind, Offer, WireError},
+    wire::{HEAD_BYTES, Head, Kind, Offer, Request, Response, WireError},
 };
 use banyan_system::{activity::Activity, lock, logging};
 use futures::{AsyncRead, AsyncReadExt, future::BoxFuture};
@@ -63,10 +63,10 @@ impl Exchange {
         let (exchange, (session, ended)) = (Arc::clone(self), self.sessions.open(peer, &self.cx.stop));
         self.cx.spawn(async move {
             let (from_peer, to_peer) = stream.split();
-            let ((answers, answered), (asks, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
+            let ((answers, answered), (uploads, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
             let subscriptions = Mutex::new(Subscriptions::new(Arc::clone(&exchange), peer));
             let requests =
-                Requests { peer, handler: &*handler, subscriptions: &subscriptions, answers: &answers, asks };
+                Requests { peer, handler: &*handler, subscriptions: &subscriptions, answers: &answers, uploads };
             let upload = Upload::new(Arc::clone(&exchange), session);
             let result = tokio::select! {
                 () = ended.cancelled() => Ok(()),
@@ -89,7 +89,7 @@ struct Requests<'a> {
     subscriptions: &'a Mutex<Subscriptions>,
     answers: &'a mpsc::Sender<Vec<u8>>,
     /// To the session's [`Upload`].
-    asks: mpsc::Sender<Ask>,
+    uploads: mpsc::Sender<Request>,
 }
 
 impl Requests<'_> {
@@ -107,8 +107,8 @@ impl Requests<'_> {
             stream.read_exact(&mut frame).await?;
             activity.note();
             // A failed send means that the session is ending.
-            match Ask::decode(&frame)? {
-                Ask::Query(id, query) => match self.handler.answer(self.peer, query).await {
+            match Request::decode(&frame)? {
+                Request::Query { id, query } => match self.handler.answer(self.peer, query).await {
                     Some(bytes) => {
                         for frame in blob_frames(id, &bytes) {
                             let _ = self.answers.send(frame).await;
@@ -116,13 +116,13 @@ impl Requests<'_> {
                     }
                     None => {
                         let mut gone = Vec::new();
-                        Answer::Gone(id).put(&mut gone);
+                        Response::Gone { id }.put(&mut gone);
                         let _ = self.answers.send(gone).await;
                     }
                 },
-                ask @ (Ask::Pieces(..) | Ask::Cancel(..)) => drop(self.asks.send(ask).await),
-                ask => {
-                    let out = lock(self.subscriptions).handle(ask, self.handler);
+                request @ (Request::Pieces { .. } | Request::Cancel { .. }) => drop(self.uploads.send(request).await),
+                request => {
+                    let out = lock(self.subscriptions).handle(request, self.handler);
                     if !out.is_empty() {
                         let _ = self.answers.send(out).await;
                     }

@@ -12,7 +12,7 @@ use banyan_library::{
     bitfield::PieceSet,
     manifest::PackageId,
     piece::Piece,
-    wire::{Answer, Ask, CHUNK_BYTES, PushState, RANGES_MAX, put_chunk},
+    wire::{CHUNK_BYTES, PushState, RANGES_MAX, Request, Response, put_chunk},
 };
 use banyan_system::lock;
 use tokio::{
@@ -68,39 +68,41 @@ impl Subscriptions {
     }
 
     /// Handles a request that begins, changes or ends a subscription or a push. Returns the frames of the response.
-    pub(crate) fn handle(&mut self, ask: Ask, handler: &dyn Handler) -> Vec<u8> {
+    pub(crate) fn handle(&mut self, request: Request, handler: &dyn Handler) -> Vec<u8> {
         let mut out = Vec::new();
-        match ask {
-            Ask::Follow(id, _) | Ask::Push(id, _) if self.packages.len() + self.pushes.len() >= SUBSCRIPTIONS_MAX => {
-                Answer::Gone(id).put(&mut out);
+        match request {
+            Request::Follow { id, .. } | Request::Push { id, .. }
+                if self.packages.len() + self.pushes.len() >= SUBSCRIPTIONS_MAX =>
+            {
+                Response::Gone { id }.put(&mut out);
             }
-            Ask::Follow(id, package) => self.subscribe(id, package, &mut out),
-            Ask::Unfollow(id) => {
+            Request::Follow { id, package } => self.subscribe(id, package, &mut out),
+            Request::Unfollow { id } => {
                 self.packages.remove(&id);
                 self.pushes.remove(&id);
             }
-            Ask::Push(id, offer) => {
+            Request::Push { id, offer } => {
                 let receiver = handler.receive(self.peer, offer);
                 self.pushes.insert(id, Pushing { receiver, state: None, announced: PieceSet::empty(0) });
                 self.exchange.announce();
             }
-            Ask::Install(id) => {
+            Request::Install { id } => {
                 if let Some(push) = self.pushes.get_mut(&id) {
                     push.receiver.install();
                 }
             }
-            Ask::Withdraw(id) => {
+            Request::Withdraw { id } => {
                 if let Some(push) = self.pushes.get(&id) {
                     push.receiver.withdraw();
                 }
             }
-            Ask::Query(..) | Ask::Pieces(..) | Ask::Cancel(..) => {}
+            Request::Query { .. } | Request::Pieces { .. } | Request::Cancel { .. } => {}
         }
         out
     }
 
     fn subscribe(&mut self, id: u64, package: PackageId, out: &mut Vec<u8>) {
-        let Some(held) = self.exchange.packages.held(package) else { return Answer::Gone(id).put(out) };
+        let Some(held) = self.exchange.packages.held(package) else { return Response::Gone { id }.put(out) };
         let announced = self.exchange.advertised_pieces(&self.peer, &held);
         out.extend(blob_frames(id, &announced.to_bytes()).flatten());
         self.packages.insert(id, Subscription { package, announced });
@@ -118,13 +120,13 @@ impl Subscriptions {
                 put_new_pieces(*id, &mut push.announced, have, &mut out);
             }
             if push.state.as_ref() != Some(&state) {
-                Answer::Push(*id, state.clone()).put(&mut out);
+                Response::Push { id: *id, state: state.clone() }.put(&mut out);
                 push.state = Some(state);
             }
         }
         self.packages.retain(|id, subscription| {
             let Some(held) = self.exchange.packages.held(subscription.package) else {
-                Answer::Gone(*id).put(&mut out);
+                Response::Gone { id: *id }.put(&mut out);
                 return false;
             };
             if !subscription.announced.is_full() {
@@ -175,7 +177,7 @@ fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, out: &mut V
         }
     }
     for ranges in ranges.chunks(RANGES_MAX) {
-        Answer::Has(id, ranges.to_vec()).put(out);
+        Response::Has { id, ranges: ranges.to_vec() }.put(out);
     }
     *announced = have;
 }
@@ -183,7 +185,7 @@ fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, out: &mut V
 /// The frames of the blob `bytes` that answers the request `id`: its announcement, then each chunk.
 pub(super) fn blob_frames(id: u64, bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let mut announcement = Vec::new();
-    Answer::Blob(id, bytes.len() as u64).put(&mut announcement);
+    Response::Blob { id, bytes: bytes.len() as u64 }.put(&mut announcement);
     let chunks = bytes.chunks(CHUNK_BYTES).map(move |chunk| {
         let mut frame = Vec::new();
         put_chunk(&mut frame, id, chunk);

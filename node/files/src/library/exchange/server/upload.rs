@@ -15,7 +15,7 @@ use banyan_library::{
     manifest::PackageId,
     piece::Piece,
     serve::{Output, Refused, Serve},
-    wire::{Answer, Ask, Block},
+    wire::{Block, Request, Response},
 };
 use banyan_proto::streams::Batch;
 use banyan_system::writing::{WriteError, write_batch};
@@ -95,18 +95,18 @@ impl Upload {
     pub(crate) async fn run(
         mut self,
         mut stream: impl AsyncWrite + Unpin + Send,
-        mut asks: mpsc::Receiver<Ask>,
+        mut requests: mpsc::Receiver<Request>,
         mut answers: mpsc::Receiver<Vec<u8>>,
     ) -> Result<(), SessionError> {
         loop {
-            if asks.is_empty() {
+            if requests.is_empty() {
                 self.prepare_batch();
             }
             tokio::select! {
                 biased;
                 Some(out) = answers.recv() => self.write_answer(&mut stream, out).await?,
-                Some(ask) = asks.recv() => {
-                    if let Some(refusal) = self.handle(ask)? {
+                Some(request) = requests.recv() => {
+                    if let Some(refusal) = self.handle(request)? {
                         let mut out = Vec::new();
                         refusal.put(&mut out);
                         self.write_answer(&mut stream, out).await?;
@@ -124,13 +124,13 @@ impl Upload {
     }
 
     /// Queues or cancels pieces. Returns the answer to a request that is refused.
-    fn handle(&mut self, ask: Ask) -> Result<Option<Answer>, SessionError> {
-        let refusal = match ask {
-            Ask::Pieces(id, package, first, count) => {
+    fn handle(&mut self, request: Request) -> Result<Option<Response>, SessionError> {
+        let refusal = match request {
+            Request::Pieces { id, package, first, count } => {
                 let end = first.checked_add(count).ok_or(SessionError::Invalid)?;
                 self.queue(RequestId(id), package, first..end)?
             }
-            Ask::Cancel(id, piece) => {
+            Request::Cancel { id, piece } => {
                 let cancelled = (RequestId(id), Piece(piece));
                 self.serve.handle_cancel(cancelled.0, cancelled.1);
                 self.cut_through.remove(&cancelled);
@@ -145,13 +145,20 @@ impl Upload {
         Ok(refusal)
     }
 
-    fn queue(&mut self, id: RequestId, package: PackageId, pieces: Range<u32>) -> Result<Option<Answer>, SessionError> {
+    fn queue(
+        &mut self,
+        id: RequestId,
+        package: PackageId,
+        pieces: Range<u32>,
+    ) -> Result<Option<Response>, SessionError> {
         let held = self.exchange.packages.held(package).filter(|held| self.exchange.promises(held, pieces.clone()));
-        let Some(held) = held else { return Ok(Some(Answer::Gone(id.0))) };
+        let Some(held) = held else { return Ok(Some(Response::Gone { id: id.0 })) };
         let admitted = self.exchange.sessions.admit(self.session);
         match admitted.and_then(|()| self.serve.handle_request(id, held.manifest(), pieces.clone())) {
             Ok(()) => self.subscribe(id, package, pieces),
-            Err(Refused::Busy(after)) => return Ok(Some(Answer::Busy(id.0, after.as_millis() as u32))),
+            Err(Refused::Busy(after)) => {
+                return Ok(Some(Response::Busy { id: id.0, after_ms: after.as_millis() as u32 }));
+            }
             Err(Refused::Invalid) => return Err(SessionError::Invalid),
         }
         Ok(None)
