@@ -69,7 +69,7 @@ pub use store::{
 pub use target::Target;
 pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
 pub use transaction::received::{
-    Applied, Effects, Gains, Inner, Made, ReceivedFolder, Site, Survey, Unfetched, Update, old_name,
+    Applied, Effects, FolderLocation, Gains, Inner, Made, ReceivedFolder, Survey, Unfetched, Update, old_name,
 };
 pub use transfer::{
     Sender, Subject, TransferName,

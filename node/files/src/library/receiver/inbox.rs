@@ -99,7 +99,7 @@ type Hooks<'a> = (&'a dyn Fn() -> Result<(), LibraryError>, &'a dyn Fn() -> bool
 /// The index in the manifest and the path in the store of the file of `received`, if that is one for the inbox: a single
 /// file whose sender has named no folder.
 fn single_file(received: &ReceivedFolder) -> Option<(usize, String)> {
-    if !received.site.inner.is_empty() || !received.receipt.attributes.as_ref().is_some_and(|it| it.single_file) {
+    if !received.location.inner.is_empty() || !received.receipt.attributes.as_ref().is_some_and(|it| it.single_file) {
         return None;
     }
     (0..received.receipt.manifest.files().len()).find_map(|file| Some((file, received.place_of(file)?)))

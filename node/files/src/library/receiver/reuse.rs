@@ -4,7 +4,7 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use banyan_library::{
-    Site,
+    FolderLocation,
     manifest::{FileEntry, Manifest},
     piece::{Hash, PIECE_BYTES, Piece},
     store::{Access, Store, path_of},
@@ -24,7 +24,7 @@ use crate::library::{
 pub(crate) enum Places {
     /// Under their paths in this folder.
     Package(String),
-    ReceivedFolder(Site),
+    ReceivedFolder(FolderLocation),
 }
 
 /// A folder from which pieces may be copied: it holds, or once held, the files of `manifest`.
@@ -39,13 +39,13 @@ impl Places {
     pub(crate) fn of(&self, file: &FileEntry) -> Option<String> {
         match self {
             Self::Package(folder) => Some(path_of(folder, file.path.as_str())),
-            Self::ReceivedFolder(site) => site.path(file.path.as_str()).map(|path| site.place(path)),
+            Self::ReceivedFolder(location) => location.path(file.path.as_str()).map(|path| location.place(path)),
         }
     }
 
     /// Whether anything is there. Blocks.
     fn exist_in(&self, root: &Root) -> bool {
-        let (Self::Package(top) | Self::ReceivedFolder(Site { top, .. })) = self;
+        let (Self::Package(top) | Self::ReceivedFolder(FolderLocation { top, .. })) = self;
         root.library.store().metadata(top).is_ok_and(|found| found.is_some())
     }
 }
@@ -62,7 +62,7 @@ impl Receiver {
                     local.manifest().filter(|_| is_replaced || self.packages.permits(&local.entry()))
                 {
                     let places = match &local.content {
-                        Content::Received(received, _) => Places::ReceivedFolder(received.site.clone()),
+                        Content::Received(received, _) => Places::ReceivedFolder(received.location.clone()),
                         _ => Places::Package(name.clone()),
                     };
                     donors.push(Donor { root: Arc::clone(&root), places, manifest: Arc::clone(manifest) });

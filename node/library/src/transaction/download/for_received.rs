@@ -10,7 +10,7 @@ use crate::{
     store::{Kind, Store, create_dirs, parent, path_of, read_all, walk},
     transaction::{
         Area, Library, TransactionError, Work, layout,
-        received::{Applied, Made, Site, Unfetched, Update, staging::stage_folders},
+        received::{Applied, FolderLocation, Made, Unfetched, Update, staging::stage_folders},
     },
     version_file::VERSION_FILE_BYTES_MAX,
 };
@@ -19,7 +19,7 @@ use crate::{
 const SAVED_BYTES_MAX: u64 = 3 * MANIFEST_BYTES_MAX as u64;
 
 impl<S: Store> Library<S> {
-    /// Starts or resumes the download of a transfer for `site` in the work folder `name`, without the `unfetched` files.
+    /// Starts or resumes the download of a transfer for `location` in the work folder `name`, without the `unfetched` files.
     ///
     /// # Errors
     /// As [`Library::download`], but no folder of the library is looked at.
@@ -27,11 +27,11 @@ impl<S: Store> Library<S> {
         self: &Arc<Self>,
         name: &str,
         manifest: Arc<Manifest>,
-        (site, unfetched): (&Site, &Unfetched),
+        (location, unfetched): (&FolderLocation, &Unfetched),
     ) -> Result<Download<S>, TransactionError> {
         let claim = self.claim(name, "a download")?;
         check_version_file(&manifest)?;
-        self.open_download(claim, manifest, Some((site, unfetched)))
+        self.open_download(claim, manifest, Some((location, unfetched)))
     }
 
     /// The space that a paused download in the work folder `name` takes, in bytes. First removes the hard links to moved
@@ -76,20 +76,24 @@ impl<S: Store> Library<S> {
 }
 
 impl<S: Store> Download<S> {
-    /// Makes the folders for the files that will come from `new/`, as far as they have to inherit from the received folder at `site`.
-    pub(super) fn stage_folders(&self, site: &Site, unfetched: &Unfetched) -> Result<(), TransactionError> {
+    /// Makes the folders for the files that will come from `new/`, as far as they have to inherit from the received folder at `location`.
+    pub(super) fn stage_folders(
+        &self,
+        location: &FolderLocation,
+        unfetched: &Unfetched,
+    ) -> Result<(), TransactionError> {
         let (mut coming, mut moving) = (Vec::new(), Vec::new());
         for (index, file) in self.manifest.files().iter().enumerate() {
             let path = file.path.as_str();
             match unfetched.found.get(&index) {
-                Some(place) if site.path(path).is_some_and(|own| site.place(own) == *place) => continue,
+                Some(place) if location.path(path).is_some_and(|own| location.place(own) == *place) => continue,
                 Some(_) => moving.push(index),
                 None if unfetched.deferred.contains(&index) => continue,
                 None => {}
             }
             coming.push(path);
         }
-        stage_folders(self.store(), (&self.work, site), coming)?;
+        stage_folders(self.store(), (&self.work, location), coming)?;
         // Create their folders now: `seal` restricts only those private folders that exist by then.
         for file in moving {
             create_dirs(self.store(), parent(&self.staged(file)))?;

@@ -11,7 +11,7 @@ use super::{
     intent::Target,
     inventory, layout,
     receipt::RECEIPT,
-    received::{Site, Unfetched},
+    received::{FolderLocation, Unfetched},
 };
 use crate::{
     attributes::{Attributes, is_private},
@@ -102,7 +102,7 @@ impl<S: Store> Library<S> {
         &self,
         claim: Claim<S>,
         manifest: Arc<Manifest>,
-        received: Option<(&Site, &Unfetched)>,
+        received: Option<(&FolderLocation, &Unfetched)>,
     ) -> Result<Download<S>, TransactionError> {
         let name = &claim.name;
         let work = Work::new(Area::Get, name);
@@ -403,15 +403,15 @@ impl<S: Store> Download<S> {
     }
 
     /// Creates the folders and the missing files, except those that are made late, and reads the journal.
-    fn open(&mut self, received: Option<(&Site, &Unfetched)>) -> Result<(), TransactionError> {
+    fn open(&mut self, received: Option<(&FolderLocation, &Unfetched)>) -> Result<(), TransactionError> {
         let (package, pieces) = (self.manifest.id(), self.manifest.piece_count());
         let (store, journal) = (&self.claim.library.store, self.work.journal());
         let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
         let mut have = journal::read(package, pieces, &text);
         let new = self.work.fresh();
         let is_fresh = store.metadata(&new)?.is_none();
-        if let Some((site, unfetched)) = received {
-            self.stage_folders(site, unfetched)?;
+        if let Some((location, unfetched)) = received {
+            self.stage_folders(location, unfetched)?;
         }
         create_dirs(store, &new)?;
         let (staged, in_place) = (path_of(&new, layout::STAGED_VERSION_FILE), path_of(&new, VERSION_FILE));

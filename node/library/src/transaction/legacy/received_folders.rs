@@ -16,7 +16,7 @@ use crate::{
         HOME, Library, PACKAGE_MARKER, TransactionError,
         inventory::{self, INVENTORY},
         receipt::RECEIPT,
-        received::{Entry, Made, ReceivedFolder, Site, Stamp, tree},
+        received::{Entry, FolderLocation, Made, ReceivedFolder, Stamp, tree},
     },
     version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
@@ -31,7 +31,7 @@ impl<S: Store> Library<S> {
     /// The name is not valid, or the disk fails.
     pub fn former_received(&self, name: &str) -> Result<Option<ReceivedFolder>, TransactionError> {
         let Some(receipt) = self.owned(name)?.and(self.receipt(name)?) else { return Ok(None) };
-        let site = Site { top: name.to_owned(), inner: String::new() };
+        let location = FolderLocation { top: name.to_owned(), inner: String::new() };
         let mut made = Made::default();
         for (path, bytes) in [(VERSION_FILE, &mut made.version_file), (LINK_LIST, &mut made.link_list)] {
             let read = read_all(&self.store, &path_of(name, path), LINK_LIST_BYTES_MAX as u64).ok().flatten();
@@ -39,7 +39,7 @@ impl<S: Store> Library<S> {
             // Without the list, the links count as the user's.
             *bytes = read.filter(|read| sent.is_some_and(|file| blake3::hash(read) == file.root)).unwrap_or_default();
         }
-        let Some(tree) = tree::build(&site, &receipt, &made) else { return Ok(None) };
+        let Some(tree) = tree::build(&location, &receipt, &made) else { return Ok(None) };
         let written = inventory::read(&self.store, name)?.unwrap_or_default();
         let trusted = written.iter().filter(|it| it.differed_ns != Some(it.modified_ns));
         // The inventory has no ctimes, so it cannot rule out an edit that has kept size and date.
@@ -52,7 +52,7 @@ impl<S: Store> Library<S> {
         }
         let has_modes = self.store.metadata(&path_of(name, KEPT_MANIFEST))?.is_none();
         Ok(Some(ReceivedFolder {
-            site,
+            location,
             receipt,
             options: TransferOptions::default(),
             begun_ms: 0,
@@ -71,7 +71,7 @@ impl ReceivedFolder {
     pub fn is_nested_at(&self, inner: &str) -> bool {
         let is_around = |path: &String| tree::below(path, inner).or(tree::below(inner, path)).is_some();
         let mut inside = self.entries.keys().filter_map(|path| tree::below(path, inner));
-        self.site.inner.is_empty()
+        self.location.inner.is_empty()
             && self.entries.keys().all(is_around)
             && inside.any(|it| !it.contains('/') && is_taken(it))
     }

@@ -89,7 +89,7 @@ impl<S: Store> Library<S> {
         received.has_modes = has_modes;
         self.stage_moved(work, &received, &moves)?;
         self.stamp_staged(work, &mut received, &tree, &steps)?;
-        self.check_moved(&received.site, &moves)?;
+        self.check_moved(&received.location, &moves)?;
         let plan = crate::cbor::encode(&(ByteBuf::from(received.encode()), &steps));
         if plan.len() as u64 > RECORD_BYTES_MAX {
             return Err(StoreError::TooMuch(work.plan(), RECORD_BYTES_MAX, "bytes").into());
@@ -105,7 +105,7 @@ impl<S: Store> Library<S> {
         let damaged = || StoreError::from_io(&work.plan(), io::Error::other("the plan is damaged"));
         let (record, steps): (ByteBuf, Steps) = ciborium::from_reader(&bytes[..]).map_err(|_| damaged())?;
         let received = ReceivedFolder::decode(&record).ok_or_else(damaged)?;
-        let tree = tree::build(&received.site, &received.receipt, &received.made).ok_or_else(damaged)?;
+        let tree = tree::build(&received.location, &received.receipt, &received.made).ok_or_else(damaged)?;
         if !steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).all(|path| tree.wanted.contains_key(path)) {
             return Err(damaged().into());
         }
@@ -187,18 +187,18 @@ impl<'a, S: Store> Run<'a, S> {
     pub(super) fn open_folders(&self, steps: &Steps) {
         for (path, mode, _) in &steps.opened {
             // If this fails, so do the steps in that folder, and those are reported.
-            let _ = self.store.set_mode(&self.received.site.place(path), *mode);
+            let _ = self.store.set_mode(&self.received.location.place(path), *mode);
         }
     }
 
     /// Takes the files of a package out of a former received folder. An edited version file becomes an old copy.
     fn remove_markers(&mut self, steps: &Steps) -> Result<(), StoreError> {
         if steps.is_version_file_edited
-            && legacy::received_folders::has_version_file(self.store, &self.received.site.top)?
+            && legacy::received_folders::has_version_file(self.store, &self.received.location.top)?
         {
             self.set_aside(VERSION_FILE)?;
         }
-        legacy::received_folders::remove_markers(self.store, &self.received.site.top)
+        legacy::received_folders::remove_markers(self.store, &self.received.location.top)
     }
 
     pub(super) fn new(store: &'a S, received: ReceivedFolder, tree: &'a Tree, again: bool) -> Self {
@@ -226,7 +226,7 @@ impl<'a, S: Store> Run<'a, S> {
     /// Carries out the puts: the steps that add or replace a path. Each [stage](Steps::stages) is durable before the next begins.
     fn put_all(&mut self, work: &Work, steps: &Steps) -> Result<(), StoreError> {
         let tree = self.tree;
-        let mut above = parent(&self.received.site.top);
+        let mut above = parent(&self.received.location.top);
         self.tally.note("", create_dirs(self.store, above));
         while !above.is_empty() {
             above = parent(above);
@@ -290,14 +290,14 @@ impl<'a, S: Store> Run<'a, S> {
 
     /// Makes the folder at `path`. Returns whether it was moved there from `new/`, with all that it holds.
     fn put_folder(&mut self, work: &Work, path: &str) -> Result<bool, StoreError> {
-        let place = self.received.site.place(path);
+        let place = self.received.location.place(path);
         self.unsynced.insert(parent(&place).to_owned());
         match self.store.metadata(&place)? {
             Some(found) if found.kind == Kind::Dir => return Ok(false),
             Some(_) => self.set_aside(path)?,
             None => {}
         }
-        let staged = match self.received.site.in_package(path).as_str() {
+        let staged = match self.received.location.in_package(path).as_str() {
             "" => work.fresh(),
             in_package => path_of(&work.fresh(), in_package),
         };
@@ -322,7 +322,7 @@ impl<'a, S: Store> Run<'a, S> {
     fn put(&mut self, work: &Work, path: &str, replaces: &Replaces, has_moved: bool) -> Result<(), StoreError> {
         let (store, tree) = (self.store, self.tree);
         let wanted = &tree.wanted[path];
-        let place = self.received.site.place(path);
+        let place = self.received.location.place(path);
         let beside = self.beside(&place);
         if let Some(file) = wanted.file.filter(|_| tree.first_name(path, wanted).is_none()) {
             let in_package = self.received.receipt.manifest.files()[file].path.as_str();
@@ -346,7 +346,7 @@ impl<'a, S: Store> Run<'a, S> {
             }
             (Item::Link(text), _) => store.symbolic_link(text, at)?,
             (_, Some(first)) if !self.tally.failed.contains(first) => {
-                let first = self.received.site.place(first);
+                let first = self.received.location.place(first);
                 if found.is_some_and(|found| found.inode != 0 || self.again) && store.metadata(&first)? == found {
                     return Ok(());
                 }
@@ -370,7 +370,7 @@ impl<'a, S: Store> Run<'a, S> {
             // An earlier attempt has moved it.
             return Ok(());
         };
-        let place = self.received.site.place(path);
+        let place = self.received.location.place(path);
         self.make_way(path, replaces)?;
         match self.store.rename(staged, &place) {
             Err(error) if crosses_disks(&error) => {}
@@ -392,7 +392,7 @@ impl<'a, S: Store> Run<'a, S> {
 
     /// Replaces the file at `path` by a copy, which breaks its hard links. Returns the copy's inode.
     pub(super) fn detach(&mut self, path: &str, wanted: &Wanted) -> Result<u64, StoreError> {
-        let place = self.received.site.place(path);
+        let place = self.received.location.place(path);
         let beside = self.beside(&place);
         let found = self.store.metadata(&place)?.ok_or_else(|| StoreError::NotFound(place.clone()))?;
         let stamp = self.copy((&place, &found), &beside, wanted)?;
@@ -411,14 +411,14 @@ impl<'a, S: Store> Run<'a, S> {
 
     /// Renames `beside` to `path`, or else removes it.
     fn replace_from(&mut self, path: &str, beside: &str, replaces: &Replaces) -> Result<(), StoreError> {
-        let place = self.received.site.place(path);
+        let place = self.received.location.place(path);
         let renamed = self.make_way(path, replaces).and_then(|()| self.store.rename(beside, &place));
         renamed.inspect_err(|_| drop(remove_tree(self.store, beside)))
     }
 
     /// Keeps what is at `path` as an old copy, unless the new entry `replaces` it.
     fn make_way(&mut self, path: &str, replaces: &Replaces) -> Result<(), StoreError> {
-        let place = self.received.site.place(path);
+        let place = self.received.location.place(path);
         let Some(seen) = self.store.status(&place)? else { return Ok(()) };
         let found = seen.found;
         if found.kind == Kind::Dir {
@@ -470,8 +470,8 @@ impl<'a, S: Store> Run<'a, S> {
     }
 
     fn set_aside_by(&mut self, path: &str, name: old_copies::Naming<'_>) -> Result<(), StoreError> {
-        let place = self.received.site.place(path);
-        let aside = old_copies::set_aside(self.store, (&self.received.site, self.tree), path, name)?;
+        let place = self.received.location.place(path);
+        let aside = old_copies::set_aside(self.store, (&self.received.location, self.tree), path, name)?;
         self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
         self.asides.insert(path.to_owned(), aside);
         self.store.sync_dir(parent(&place))

@@ -37,11 +37,12 @@ impl<S: Store> Library<S> {
     pub fn audit_received(&self, received: &ReceivedFolder) -> Result<Audit, TransactionError> {
         let (files, paths) = received.files();
         let mut audit = Audit::default();
-        for ((file, path), seen) in files.into_iter().zip(&paths).zip(see_all(&self.store, &received.site, &paths)?) {
+        for ((file, path), seen) in files.into_iter().zip(&paths).zip(see_all(&self.store, &received.location, &paths)?)
+        {
             match seen {
-                None => audit.missing.push(received.site.shown(path)),
+                None => audit.missing.push(received.location.shown(path)),
                 Some(seen) if !received.is_unchanged(file, &seen.found) => {
-                    audit.changed.push(received.site.shown(path))
+                    audit.changed.push(received.location.shown(path))
                 }
                 Some(_) => {}
             }
@@ -59,9 +60,9 @@ impl<S: Store> Library<S> {
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<ReceivedFolder, TransactionError> {
         let (files, paths) = received.files();
-        let seen = see_all(&self.store, &received.site, &paths)?;
+        let seen = see_all(&self.store, &received.location, &paths)?;
         let survey = &mut Survey::default();
-        let mut look = Look { store: &self.store, site: &received.site, earlier: None, survey, progress };
+        let mut look = Look { store: &self.store, location: &received.location, earlier: None, survey, progress };
         let mut verified = received.clone();
         for ((file, path), seen) in files.into_iter().zip(paths).zip(seen) {
             let sent = &received.receipt.manifest.files()[file];
@@ -86,7 +87,7 @@ impl<S: Store> Library<S> {
         let mut noted = received.clone();
         for (path, entry) in &mut noted.entries {
             if let Some(stamp) = &mut entry.stamp
-                && let Some(seen) = see(&self.store, &received.site.place(path))?
+                && let Some(seen) = see(&self.store, &received.location.place(path))?
                 && stamp.fits(&seen.found)
             {
                 *stamp = Stamp::of(&seen);
@@ -105,23 +106,23 @@ impl<S: Store> Library<S> {
         if let Some(reason) = &self.read_only {
             return Err(TransactionError::ReadOnly(reason.clone()));
         }
-        let (store, site) = (&self.store, &received.site);
+        let (store, location) = (&self.store, &received.location);
         let inner: BTreeSet<String> = inner.keys().cloned().collect();
         let own = received.entries.iter().filter(|(path, _)| inner_folder_of(&inner, path).is_none());
         let mut read_only = Vec::new();
         for (path, _) in own.clone().filter(|(_, entry)| entry.item == Item::Folder) {
-            if let Some(Status { found, mode: Some(mode), .. }) = see(store, &site.place(path))?
+            if let Some(Status { found, mode: Some(mode), .. }) = see(store, &location.place(path))?
                 && found.kind == Kind::Dir
                 && mode & 0o700 != 0o700
             {
-                store.set_mode(&site.place(path), mode | 0o700)?;
-                read_only.push((site.place(path), mode));
+                store.set_mode(&location.place(path), mode | 0o700)?;
+                read_only.push((location.place(path), mode));
             }
         }
         let survey = &mut Survey::default();
-        let mut look = Look { store, site, earlier: Some(received), survey, progress: &mut |_| true };
+        let mut look = Look { store, location, earlier: Some(received), survey, progress: &mut |_| true };
         for (path, entry) in own.rev() {
-            let place = site.place(path);
+            let place = location.place(path);
             let Some(seen) = see(store, &place)? else { continue };
             if !look.surely_holds(path, &seen, &entry.item)? {
                 continue;
@@ -142,14 +143,14 @@ impl<S: Store> Library<S> {
             }
         }
         let mut left = Listing::default();
-        match see(store, &site.top)? {
+        match see(store, &location.top)? {
             Some(top) if top.found.kind == Kind::Dir => {
-                left.extend(store.list(&site.top)?.into_iter().map(|entry| entry.name));
+                left.extend(store.list(&location.top)?.into_iter().map(|entry| entry.name));
             }
-            Some(_) => left.push(site.shown("")),
+            Some(_) => left.push(location.shown("")),
             None => {}
         }
-        self.delete_record(&site.top)?;
+        self.delete_record(&location.top)?;
         Ok(left)
     }
 }

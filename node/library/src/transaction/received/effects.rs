@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Site, plan::Steps, tree::Tree};
+use super::{FolderLocation, plan::Steps, tree::Tree};
 use crate::{
     changes::{Change, Changes, Item},
     store::{StoreError, parent},
@@ -104,11 +104,11 @@ pub(super) struct Tally {
 
 impl Planned {
     /// The path for a message. That of a folder ends with a slash.
-    pub(super) fn shown(&self, site: &Site) -> String {
+    pub(super) fn shown(&self, location: &FolderLocation) -> String {
         match (self.path.as_str(), self.is_folder) {
             ("", true) => "./".to_owned(),
             (path, true) => format!("{path}/"),
-            (path, false) => site.shown(path),
+            (path, false) => location.shown(path),
         }
     }
 }

@@ -37,7 +37,7 @@ impl<S: Store> Library<S> {
     /// # Errors
     /// The disk fails.
     pub fn forecast(&self, update: &Update) -> Result<(Effects, Vec<(Change, String)>), TransactionError> {
-        let (steps, site) = (&update.steps, &update.received.site);
+        let (steps, location) = (&update.steps, &update.received.location);
         let mut forecast = Forecast {
             store: &self.store,
             update,
@@ -50,7 +50,7 @@ impl<S: Store> Library<S> {
                 forecast.opened.insert(path);
             }
         }
-        if steps.is_version_file_edited && legacy::received_folders::has_version_file(&self.store, &site.top)? {
+        if steps.is_version_file_edited && legacy::received_folders::has_version_file(&self.store, &location.top)? {
             let result = forecast.set_aside(VERSION_FILE);
             forecast.tally.note("", result);
         }
@@ -73,7 +73,7 @@ impl<S: Store> Library<S> {
         }
         let tally = forecast.tally;
         let listed =
-            steps.planned.iter().filter(|it| tally.happens(it)).map(|it| (it.change, it.shown(site))).collect();
+            steps.planned.iter().filter(|it| tally.happens(it)).map(|it| (it.change, it.shown(location))).collect();
         let changes = tally.count(&steps.planned, steps.kept);
         Ok((tally.into_effects(changes, steps), listed))
     }
@@ -81,7 +81,7 @@ impl<S: Store> Library<S> {
 
 impl<'a, S: Store> Forecast<'a, S> {
     fn place(&self, path: &str) -> String {
-        self.update.received.site.place(path)
+        self.update.received.location.place(path)
     }
 
     fn is_own(&self, path: &str) -> Result<bool, StoreError> {
@@ -98,7 +98,7 @@ impl<'a, S: Store> Forecast<'a, S> {
     fn check_rights(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path);
         let folder = nearest_folder(self.store, parent(&place))?;
-        if let Some(inside) = self.update.received.site.within(folder)
+        if let Some(inside) = self.update.received.location.within(folder)
             && self.opened.contains(inside)
         {
             return Ok(());

@@ -43,7 +43,7 @@ pub use self::{
     parts::Inner,
     plan::{Gains, Update},
     survey::{Survey, Unfetched},
-    tree::Site,
+    tree::FolderLocation,
 };
 use super::{Library, OWN_DIR, Receipt, TransactionError, inventory::modified_ns};
 use crate::{
@@ -69,7 +69,7 @@ const RECORD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 #[derive(Debug, Clone)]
 pub struct ReceivedFolder {
     /// Where the received folder lies.
-    pub site: Site,
+    pub location: FolderLocation,
     /// The last transfer.
     pub receipt: Receipt,
     /// Its [lasting](TransferOptions::lasting) options. They are empty in some records: see `legacy`.
@@ -122,7 +122,8 @@ pub(super) struct Stamp(pub(super) u64, pub(super) i64, pub(super) u64, #[serde(
 /// A [`ReceivedFolder`] as it is encoded.
 #[derive(Serialize, Deserialize)]
 struct Stored<Entries> {
-    site: Site,
+    #[serde(rename = "site")]
+    location: FolderLocation,
     receipt: ByteBuf,
     made: Made,
     entries: Entries,
@@ -199,7 +200,7 @@ impl ReceivedFolder {
     /// The path in the store of the manifest's file with the index `file`.
     #[must_use]
     pub fn place_of(&self, file: usize) -> Option<String> {
-        Some(self.site.place(self.names.get(file)?.as_ref()?))
+        Some(self.location.place(self.names.get(file)?.as_ref()?))
     }
 
     /// Whether `found` shows the manifest's file with the index `file` with the size and date that it has arrived with.
@@ -219,7 +220,7 @@ impl ReceivedFolder {
 
     fn encode(&self) -> Vec<u8> {
         crate::cbor::encode(&Stored {
-            site: self.site.clone(),
+            location: self.location.clone(),
             receipt: self.receipt.encode().into(),
             made: self.made.clone(),
             entries: &self.entries,
@@ -230,11 +231,11 @@ impl ReceivedFolder {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { site, receipt, made, entries, has_modes, options, begun_ms } =
+        let Stored { location, receipt, made, entries, has_modes, options, begun_ms } =
             ciborium::from_reader(bytes).ok()?;
         let receipt = Receipt::decode(&receipt)?;
-        let names = tree::build(&site, &receipt, &made)?.names;
-        Some(Self { site, receipt, options, begun_ms, made, entries, names, has_modes, is_former: false })
+        let names = tree::build(&location, &receipt, &made)?.names;
+        Some(Self { location, receipt, options, begun_ms, made, entries, names, has_modes, is_former: false })
     }
 }
 
@@ -268,7 +269,7 @@ impl<S: Store> Library<S> {
         for record in records {
             let path = path_of(RECORDS_DIR, &record.name);
             let bytes = read_all(&self.store, &path, RECORD_BYTES_MAX)?.unwrap_or_default();
-            let Some(mut received) = ReceivedFolder::decode(&bytes).filter(|it| record_path(&it.site.top) == path)
+            let Some(mut received) = ReceivedFolder::decode(&bytes).filter(|it| record_path(&it.location.top) == path)
             else {
                 // A temporary file is no record, and the other records are needed also if this one cannot be moved.
                 if self.read_only.is_none() && !record.name.ends_with(".tmp") {
@@ -279,7 +280,7 @@ impl<S: Store> Library<S> {
             if let Some(found) = self.store.metadata(&path)? {
                 received.begun_ms = modified_ns(&found) / 1_000_000;
             }
-            if !matches!(self.store.metadata(&received.site.top), Ok(None)) {
+            if !matches!(self.store.metadata(&received.location.top), Ok(None)) {
                 received_folders.push(received);
             } else if self.read_only.is_none() {
                 remove_tree(&self.store, &path)?;
@@ -302,7 +303,7 @@ impl<S: Store> Library<S> {
         // The folder names the files of private folders.
         self.store.restrict(RECORDS_DIR, 0o700)?;
         self.store.sync_dir(OWN_DIR)?;
-        replace_file(&self.store, &record_path(&received.site.top), &received.encode())?;
+        replace_file(&self.store, &record_path(&received.location.top), &received.encode())?;
         self.date_record(received);
         Ok(())
     }
@@ -310,7 +311,7 @@ impl<S: Store> Library<S> {
     /// Sets the modification time of the record of `received` to the start of its transfer. If that fails, the transfer
     /// counts from when the record was written.
     fn date_record(&self, received: &ReceivedFolder) {
-        if let Ok(file) = self.store.open(&record_path(&received.site.top), Access::Write) {
+        if let Ok(file) = self.store.open(&record_path(&received.location.top), Access::Write) {
             self.store.set_modified(&file, received.begun_ms.saturating_mul(1_000_000));
         }
     }

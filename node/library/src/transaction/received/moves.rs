@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Inner, Library, Receipt, ReceivedFolder, Site, Stamp, TransactionError,
+    FolderLocation, Inner, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
     apply::write_copy,
     inner_folder_of,
     removals::is_spared,
@@ -46,7 +46,7 @@ impl<S: Store> Look<'_, S> {
         receipt: &Receipt,
         found: &mut BTreeMap<usize, String>,
     ) -> Result<(), TransactionError> {
-        let (site, manifest) = (self.site, &receipt.manifest);
+        let (location, manifest) = (self.location, &receipt.manifest);
         let (Some(earlier), Some(attributes)) = (self.earlier, &receipt.attributes) else { return Ok(()) };
         let mut lacking: BTreeMap<Item, Vec<usize>> = BTreeMap::new();
         for index in users_files(manifest).filter(|file| !found.contains_key(file)) {
@@ -63,10 +63,10 @@ impl<S: Store> Look<'_, S> {
         for (path, entry) in &earlier.entries {
             let Some(files) = lacking.get_mut(&entry.item) else { continue };
             let Some(&file) = files.last() else { continue };
-            let place = site.place(path);
+            let place = location.place(path);
             if staying.contains(&place)
                 || inner_folder_of(&inner, path).is_some()
-                || !seems_to_leave(site, path, manifest, attributes)
+                || !seems_to_leave(location, path, manifest, attributes)
             {
                 continue;
             }
@@ -76,7 +76,7 @@ impl<S: Store> Look<'_, S> {
             else {
                 continue;
             };
-            let to = site.place(site.path(manifest.files()[file].path.as_str()).unwrap_or_default());
+            let to = location.place(location.path(manifest.files()[file].path.as_str()).unwrap_or_default());
             // In a folder with another group or ACL, only a newly created file inherits them.
             if self.store.inherits_alike(parent(&place), nearest_folder(self.store, parent(&to))?)
                 && self.surely_holds(path, &seen, &entry.item)?
@@ -90,15 +90,15 @@ impl<S: Store> Look<'_, S> {
 }
 
 /// Whether the transfer will remove or replace the file at `path`, as far as that is known without its link list.
-fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Attributes) -> bool {
-    if PackagePath::new(&site.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
+fn seems_to_leave(location: &FolderLocation, path: &str, manifest: &Manifest, attributes: &Attributes) -> bool {
+    if PackagePath::new(&location.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
         return true;
     }
     let none = TransferOptions::default();
     let options = attributes.options.as_ref().unwrap_or(&none);
     attributes.removal() == Removal::Allowed
         && options.unread().next().is_none()
-        && !is_spared(site, (options, &attributes.source_in_package(&options.name)), path, false)
+        && !is_spared(location, (options, &attributes.source_in_package(&options.name)), path, false)
 }
 
 impl<S: Store> Library<S> {
@@ -112,7 +112,7 @@ impl<S: Store> Library<S> {
         let store = &self.store;
         let mut folders = BTreeSet::new();
         for moved in moves {
-            let from = received.site.place(&moved.from);
+            let from = received.location.place(&moved.from);
             let staged = path_of(&work.fresh(), received.receipt.manifest.files()[moved.file].path.as_str());
             create_dirs(store, parent(&staged))?;
             remove_tree(store, &staged)?;
@@ -129,9 +129,9 @@ impl<S: Store> Library<S> {
     }
 
     /// Fails if a user has changed a file of `moves` since the plan has read it.
-    pub(super) fn check_moved(&self, site: &Site, moves: &[Move]) -> Result<(), TransactionError> {
+    pub(super) fn check_moved(&self, location: &FolderLocation, moves: &[Move]) -> Result<(), TransactionError> {
         for moved in moves {
-            if !self.store.metadata(&site.place(&moved.from))?.is_some_and(|found| moved.stamp.fits(&found)) {
+            if !self.store.metadata(&location.place(&moved.from))?.is_some_and(|found| moved.stamp.fits(&found)) {
                 return Err(TransactionError::Incomplete(1));
             }
         }

@@ -3,7 +3,7 @@
 //! A file has at most one beside it, as `NAME.old`. Further ones go to `.banyan/old` (the *attic*), under their paths in
 //! the library.
 
-use super::{Library, OWN_DIR, Site, tree::Tree};
+use super::{FolderLocation, Library, OWN_DIR, tree::Tree};
 use crate::{
     path::PART_BYTES_MAX,
     store::{Store, StoreError, create_dirs, parent, path_of, sync_dirs},
@@ -24,8 +24,8 @@ pub fn old_name(name: &str, number: u64) -> String {
     stem + &ending
 }
 
-/// The place in the store for the next old copy of `path` in the received folder at `site`.
-pub(super) fn free_place<S: Store>(store: &S, at: (&Site, &Tree), path: &str) -> Result<String, StoreError> {
+/// The place in the store for the next old copy of `path` in the received folder at `location`.
+pub(super) fn free_place<S: Store>(store: &S, at: (&FolderLocation, &Tree), path: &str) -> Result<String, StoreError> {
     let place = at.0.place(path);
     let beside = first_free(store, at, &place, 1)?;
     if beside == numbered(&place, 1) {
@@ -37,7 +37,7 @@ pub(super) fn free_place<S: Store>(store: &S, at: (&Site, &Tree), path: &str) ->
 /// Makes an old copy of what is at `path`, and returns its place. The rename is not durable yet.
 pub(super) fn set_aside<S: Store>(
     store: &S,
-    at: (&Site, &Tree),
+    at: (&FolderLocation, &Tree),
     path: &str,
     name: Naming<'_>,
 ) -> Result<String, StoreError> {
@@ -69,14 +69,14 @@ fn prepare_attic<S: Store>(store: &S, aside: &str) -> Result<(), StoreError> {
 /// The first place for an old copy of `place`, with a number from `first`, that neither the disk nor the transfer has.
 fn first_free<S: Store>(
     store: &S,
-    (site, tree): (&Site, &Tree),
+    (location, tree): (&FolderLocation, &Tree),
     place: &str,
     first: u64,
 ) -> Result<String, StoreError> {
     let mut number = first;
     loop {
         let aside = numbered(place, number);
-        let is_wanted = site.within(&aside).is_some_and(|path| tree.wanted.contains_key(path));
+        let is_wanted = location.within(&aside).is_some_and(|path| tree.wanted.contains_key(path));
         if !is_wanted && store.metadata(&aside)?.is_none() {
             return Ok(aside);
         }

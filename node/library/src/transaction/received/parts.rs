@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    Made, Receipt, ReceivedFolder, Site, inner_folder_of,
+    FolderLocation, Made, Receipt, ReceivedFolder, inner_folder_of,
     tree::{Tree, below},
 };
 use crate::{
@@ -28,7 +28,7 @@ pub type Inner = BTreeMap<String, Arc<ReceivedFolder>>;
 
 /// The records at and below a destination, merged for one transfer.
 pub(super) struct Joined<'a> {
-    /// The site's own record, with the entries of the received folders that are `taken`.
+    /// The location's own record, with the entries of the received folders that are `taken`.
     pub(super) record: Option<Cow<'a, ReceivedFolder>>,
     /// The tops of the inner received folders that the transfer takes back.
     pub(super) taken: Vec<String>,
@@ -40,9 +40,9 @@ impl ReceivedFolder {
     /// The record of what was sent to `place` in the store, if that is a part of this received folder.
     #[must_use]
     pub fn part(&self, place: &str) -> Option<Self> {
-        let top = self.site.within(place).filter(|top| self.has(top))?;
-        let site = Site { top: place.to_owned(), inner: self.site.in_package(top) };
-        let mut part = self.blank_at(site, self.receipt.clone());
+        let top = self.location.within(place).filter(|top| self.has(top))?;
+        let location = FolderLocation { top: place.to_owned(), inner: self.location.in_package(top) };
+        let mut part = self.blank_at(location, self.receipt.clone());
         for (path, entry) in &self.entries {
             if let Some(within) = below(path, top) {
                 part.entries.insert(within.to_owned(), entry.clone());
@@ -51,16 +51,16 @@ impl ReceivedFolder {
         Some(part)
     }
 
-    /// Whether this received folder, at `top` within the site `whole`, is a part of what was sent there. `record` is that of `whole`.
+    /// Whether this received folder, at `top` within the location `whole`, is a part of what was sent there. `record` is that of `whole`.
     #[must_use]
-    pub fn is_part_of(&self, (whole, record): (&Site, Option<&Self>), top: &str) -> bool {
+    pub fn is_part_of(&self, (whole, record): (&FolderLocation, Option<&Self>), top: &str) -> bool {
         record.is_some_and(|record| record.has(top)) || self.options.part_of.contains(&whole.shown(""))
     }
 
     /// A record without entries, of the same time and disk as this one.
-    fn blank_at(&self, site: Site, receipt: Receipt) -> Self {
+    fn blank_at(&self, location: FolderLocation, receipt: Receipt) -> Self {
         Self {
-            site,
+            location,
             receipt,
             options: TransferOptions { version: self.options.version, ..TransferOptions::default() },
             begun_ms: self.begun_ms,
@@ -74,7 +74,7 @@ impl ReceivedFolder {
 
     /// Whether the transfer with `receipt` to `whole` can replace or remove a file of this received folder, which lies at `top` there.
     #[must_use]
-    pub fn is_affected_by(&self, (whole, receipt): (&Site, &Receipt), top: &str) -> bool {
+    pub fn is_affected_by(&self, (whole, receipt): (&FolderLocation, &Receipt), top: &str) -> bool {
         receipt.attributes.as_ref().is_some_and(|attributes| attributes.removal() == Removal::Allowed)
             || has_file_at(&receipt.manifest, &whole.in_package(top))
     }
@@ -89,17 +89,17 @@ fn has_file_at(manifest: &Manifest, path: &str) -> bool {
         || first_from(&inside).is_some_and(|file| file.path.as_str().starts_with(&inside))
 }
 
-/// Joins the record `earlier` of `site` with those `inner` ones that the transfer with `tree` affects. `is_spared` says
+/// Joins the record `earlier` of `location` with those `inner` ones that the transfer with `tree` affects. `is_spared` says
 /// whether the sender has left out a path, given whether that is a folder.
 pub(super) fn join<'a>(
-    (site, earlier, inner): (&Site, Option<&'a ReceivedFolder>, &Inner),
+    (location, earlier, inner): (&FolderLocation, Option<&'a ReceivedFolder>, &Inner),
     (tree, removal, is_exact): (&Tree, Removal, bool),
     is_spared: &dyn Fn(&str, bool) -> bool,
 ) -> Joined<'a> {
     let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
     // A received folder sorts before those within it.
     for (top, received) in inner {
-        let is_part = received.is_part_of((site, joined.record.as_deref()), top);
+        let is_part = received.is_part_of((location, joined.record.as_deref()), top);
         let is_folder = received.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
         let inside = format!("{top}/");
         // A folder that was only added keeps its own record, so that it stays listed, and peers can still catch up with it.
@@ -112,7 +112,7 @@ pub(super) fn join<'a>(
             continue;
         }
         let record = joined.record.get_or_insert_with(|| {
-            Cow::Owned(received.blank_at(site.clone(), Receipt { attributes: None, ..received.receipt.clone() }))
+            Cow::Owned(received.blank_at(location.clone(), Receipt { attributes: None, ..received.receipt.clone() }))
         });
         let entries = &mut record.to_mut().entries;
         let outdated = entries.range(inside.clone()..).map(|(path, _)| path).take_while(|it| it.starts_with(&inside));

@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Entry, Inner, Library, Made, Receipt, ReceivedFolder, Site, Stamp, Survey, TransactionError, Unfetched,
+    Entry, FolderLocation, Inner, Library, Made, Receipt, ReceivedFolder, Stamp, Survey, TransactionError, Unfetched,
     effects::{Planned, Tally},
     moves::Move,
     parts::{Joined, join},
@@ -185,7 +185,7 @@ impl Update {
         let needed = unfetched.places();
         let mut gains = Gains::default();
         for (path, bytes) in &self.freed {
-            if needed.contains(self.received.site.place(path).as_str()) || self.steps.pinned.contains(path) {
+            if needed.contains(self.received.location.place(path).as_str()) || self.steps.pinned.contains(path) {
                 continue;
             }
             match self.tree.wanted.get(path).map(|wanted| (&wanted.item, wanted.file)) {
@@ -203,8 +203,8 @@ impl Update {
         &self.received
     }
 
-    pub(super) const fn at(&self) -> (&Site, &Tree) {
-        (&self.received.site, &self.tree)
+    pub(super) const fn at(&self) -> (&FolderLocation, &Tree) {
+        (&self.received.location, &self.tree)
     }
 
     /// Whether the update sets only modes and dates, and so needs no download.
@@ -233,7 +233,7 @@ pub(super) struct Planner<'a, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// Plans the update of the received folder at `site`, whose record is `earlier`, to the transfer with `receipt`. `unfetched` has
+    /// Plans the update of the received folder at `location`, whose record is `earlier`, to the transfer with `receipt`. `unfetched` has
     /// the files that a download has left out. Without it, every file that is right stays. `inner` has the received folders within
     /// this one.
     ///
@@ -242,28 +242,29 @@ impl<S: Store> Library<S> {
     /// has returned `false`, or the disk fails.
     pub fn plan(
         &self,
-        (site, earlier, inner): (&Site, Option<&ReceivedFolder>, &Inner),
+        (location, earlier, inner): (&FolderLocation, Option<&ReceivedFolder>, &Inner),
         (receipt, made): (&Receipt, Made),
         (survey, unfetched): (&mut Survey, Option<&Unfetched>),
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Update, TransactionError> {
-        let invalid = || UnpackError::Archive { path: site.top.clone(), reason: "its paths are not valid".to_owned() };
-        let tree = tree::build(site, receipt, &made).ok_or_else(invalid)?;
+        let invalid =
+            || UnpackError::Archive { path: location.top.clone(), reason: "its paths are not valid".to_owned() };
+        let tree = tree::build(location, receipt, &made).ok_or_else(invalid)?;
         let mut attributes = receipt.attributes.clone().unwrap_or_default();
         let options = attributes.options.take().unwrap_or_default();
         let source = attributes.source_in_package(&options.name);
         let transfer = (&tree, attributes.removal(), options.exact);
         let Joined { record, taken: overlaps, separate } =
-            join((site, earlier, inner), transfer, &|path, is_folder| {
-                is_spared(site, (&options, &source), path, is_folder)
+            join((location, earlier, inner), transfer, &|path, is_folder| {
+                is_spared(location, (&options, &source), path, is_folder)
             });
         let earlier = record.as_deref();
         let recorded = earlier.into_iter().flat_map(|received| received.entries.keys());
         let gone = recorded.filter(|path| !tree.wanted.contains_key(*path));
         let paths: Vec<&str> = tree.wanted.keys().chain(gone).map(String::as_str).collect();
-        let seen = paths.iter().zip(see_all(&self.store, site, &paths)?);
+        let seen = paths.iter().zip(see_all(&self.store, location, &paths)?);
         let mut planner = Planner {
-            look: Look { store: &self.store, site, earlier, survey, progress },
+            look: Look { store: &self.store, location, earlier, survey, progress },
             tree: &tree,
             options: &options,
             has_modes: earlier.is_none_or(|received| received.has_modes),
@@ -305,7 +306,8 @@ impl<S: Store> Library<S> {
         let is_recorded = earlier.is_some_and(|earlier| {
             overlaps.is_empty()
                 && earlier.options == TransferOptions { sent_ms: earlier.options.sent_ms, ..lasting.clone() }
-                && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
+                && (&earlier.location, &earlier.entries, &earlier.receipt.manifest)
+                    == (location, &entries, &receipt.manifest)
                 && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
         });
         let receipt = Receipt { attributes: Some(attributes), ..receipt.clone() };
@@ -314,9 +316,9 @@ impl<S: Store> Library<S> {
         if let Some(earlier) = earlier.filter(|earlier| earlier.receipt.manifest == receipt.manifest) {
             begun_ms = begun_ms.max(earlier.begun_ms);
         }
-        let site = site.clone();
+        let location = location.clone();
         let received = ReceivedFolder {
-            site,
+            location,
             receipt,
             options: lasting,
             begun_ms,
@@ -345,7 +347,7 @@ impl<S: Store> Planner<'_, S> {
     /// Whether the node lacks search permission on a folder above `path`. The record is then used instead of the disk:
     /// the steps open the folder or fail, and touch only what still has its recorded stamp.
     pub(super) fn is_hidden(&self, mut path: &str) -> bool {
-        if is_denied(self.look.store, &self.look.site.place(path)) {
+        if is_denied(self.look.store, &self.look.location.place(path)) {
             return true;
         }
         while !path.is_empty() && !self.seen.contains_key(path) {
@@ -362,7 +364,7 @@ impl<S: Store> Planner<'_, S> {
         };
         let sent_before = self.look.earlier.and_then(|received| {
             let entries = &received.receipt.attributes.as_ref()?.exact_entries;
-            entries.iter().find(|(path, ..)| *path == received.site.inner).map(|(_, mode, _)| *mode)
+            entries.iter().find(|(path, ..)| *path == received.location.inner).map(|(_, mode, _)| *mode)
         });
         let is_closed_here = is_private(now) && sent_before.is_none_or(|before| before & !now & 0o044 != 0);
         if is_closed_here && !self.options.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
@@ -417,7 +419,7 @@ impl<S: Store> Planner<'_, S> {
         let mut inodes = BTreeSet::new();
         for (file, name) in tree.names.iter().enumerate() {
             let Some(name) = name else { continue };
-            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.look.site.place(name))) {
+            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.look.location.place(name))) {
                 continue;
             }
             if let Some(seen) = self.seen.get(name.as_str()).copied()
@@ -440,13 +442,13 @@ impl<S: Store> Planner<'_, S> {
 
     /// Plans to take the files that were found under other paths from there.
     fn plan_moves(&mut self, unfetched: Option<&Unfetched>) -> Result<Vec<Move>, TransactionError> {
-        let (site, tree) = (self.look.site, self.tree);
+        let (location, tree) = (self.look.location, self.tree);
         let steps = &self.steps;
         let removed = steps.removals.iter().map(|(path, _)| path);
         let leaving: BTreeSet<&String> = removed.chain(steps.replacing()).chain(&steps.deferred).collect();
         let mut moves = Vec::new();
         for (&file, place) in unfetched.into_iter().flat_map(|it| &it.found) {
-            let (Some(Some(name)), Some(from)) = (tree.names.get(file), site.within(place)) else { continue };
+            let (Some(Some(name)), Some(from)) = (tree.names.get(file), location.within(place)) else { continue };
             if name == from {
                 continue;
             }

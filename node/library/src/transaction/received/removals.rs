@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Entry, Receipt, Site, Stamp, TransactionError, inner_folder_of, old_copies, plan::Planner, tree::below};
+use super::{
+    Entry, FolderLocation, Receipt, Stamp, TransactionError, inner_folder_of, old_copies, plan::Planner, tree::below,
+};
 use crate::{
     attributes::{Attributes, folders_of},
     changes::{Change, Item, Removal},
@@ -33,7 +35,9 @@ impl<S: Store> Planner<'_, S> {
             {
                 continue;
             }
-            if coming.is_none() && (is_repair || is_spared(self.look.site, (self.options, &source), path, is_folder)) {
+            if coming.is_none()
+                && (is_repair || is_spared(self.look.location, (self.options, &source), path, is_folder))
+            {
                 self.entries.insert(path.clone(), entry.clone());
                 spared.push(path.as_str());
                 if is_newly_excluded && !is_folder {
@@ -104,7 +108,7 @@ impl<S: Store> Planner<'_, S> {
             return Ok(false);
         }
         // Two hard links look alike too, but the folder then lists both names.
-        let mut sides = [path, other].map(|path| self.look.site.place(path));
+        let mut sides = [path, other].map(|path| self.look.location.place(path));
         while fold(&sides[0]) == fold(&sides[1]) && sides[0] != sides[1] {
             let names = self.look.store.list(parent(&sides[0]))?;
             let is_listed = |place: &String| names.iter().any(|it| place.rsplit('/').next() == Some(&it.name));
@@ -134,7 +138,7 @@ impl<S: Store> Planner<'_, S> {
         // Without a free place the put fails, and says why.
         if let Some(displacer) = self.steps.displacer(self.tree, path)
             && !self.steps.asides.contains_key(displacer)
-            && let Ok(aside) = old_copies::free_place(self.look.store, (self.look.site, self.tree), displacer)
+            && let Ok(aside) = old_copies::free_place(self.look.store, (self.look.location, self.tree), displacer)
         {
             self.steps.asides.insert(displacer.to_owned(), aside);
         }
@@ -143,7 +147,12 @@ impl<S: Store> Planner<'_, S> {
     }
 }
 
-/// Whether the sender has left out `path` of the received folder at `site`. `source` is the path of the sender's folder in the manifest.
-pub(super) fn is_spared(site: &Site, (options, source): (&TransferOptions, &str), path: &str, is_folder: bool) -> bool {
-    below(&site.in_package(path), source).is_some_and(|path| !path.is_empty() && options.spares(path, is_folder))
+/// Whether the sender has left out `path` of the received folder at `location`. `source` is the path of the sender's folder in the manifest.
+pub(super) fn is_spared(
+    location: &FolderLocation,
+    (options, source): (&TransferOptions, &str),
+    path: &str,
+    is_folder: bool,
+) -> bool {
+    below(&location.in_package(path), source).is_some_and(|path| !path.is_empty() && options.spares(path, is_folder))
 }

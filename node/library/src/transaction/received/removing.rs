@@ -29,7 +29,7 @@ impl<S: Store> Library<S> {
         let mut changes = Changes::default();
         run.open_folders(&steps);
         for (path, entry) in &steps.removals {
-            let place = run.received.site.place(path);
+            let place = run.received.location.place(path);
             let must_stay = needed.contains(place.as_str()) || steps.pinned.contains(path);
             if must_stay || !run.remove(&place, entry, &steps).unwrap_or(false) {
                 continue;
@@ -42,7 +42,7 @@ impl<S: Store> Library<S> {
         }
         for (path, _, before) in steps.opened.iter().rev() {
             // The folder may be gone.
-            let _ = self.store.set_mode(&run.received.site.place(path), *before);
+            let _ = self.store.set_mode(&run.received.location.place(path), *before);
         }
         run.sync()?;
         Ok(changes)
@@ -98,7 +98,7 @@ impl<S: Store> Run<'_, S> {
 
     /// The store path of what was at `path`. `None` if it was replaced without an old copy.
     fn place_after_puts(&self, path: &str, steps: &Steps) -> Option<String> {
-        let Some(put) = steps.displacer(self.tree, path) else { return Some(self.received.site.place(path)) };
+        let Some(put) = steps.displacer(self.tree, path) else { return Some(self.received.location.place(path)) };
         // Only the plan knows of an old copy that was made before a crash.
         let aside = self.asides.get(put).or_else(|| steps.asides.get(put))?;
         match below(path, put)? {

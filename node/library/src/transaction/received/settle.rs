@@ -28,7 +28,7 @@ impl<S: Store> Run<'_, S> {
         paths.retain(|path| !self.tally.failed.contains(*path));
         for (path, _, before) in steps.opened.iter().rev() {
             let is_exact = tree.wanted.get(path).is_some_and(|wanted| matches!(wanted.rights, Rights::Exact(_)));
-            let place = self.received.site.place(path);
+            let place = self.received.location.place(path);
             if !is_exact && is_folder_at(self.store, &place)? {
                 let restored = self.store.set_mode(&place, *before);
                 self.tally.note(path, restored);
@@ -37,7 +37,7 @@ impl<S: Store> Run<'_, S> {
         let groups: BTreeMap<&str, u32> =
             steps.puts.iter().zip(&steps.groups).filter_map(|((path, _), group)| Some((&**path, (*group)?))).collect();
         let mut changed = Vec::new();
-        for (path, seen) in paths.iter().zip(see_all(self.store, &self.received.site, &paths)?) {
+        for (path, seen) in paths.iter().zip(see_all(self.store, &self.received.location, &paths)?) {
             let wanted = &tree.wanted[*path];
             let rights = if path.is_empty() { steps.top_rights.unwrap_or(wanted.rights) } else { wanted.rights };
             match self.check(path, wanted, seen) {
@@ -45,7 +45,7 @@ impl<S: Store> Run<'_, S> {
                     if let Some(&group) = groups.get(*path)
                         && seen.group != Some(group)
                     {
-                        let place = self.received.site.place(path);
+                        let place = self.received.location.place(path);
                         self.store.set_group(&place, group);
                         self.stirred.insert(seen.found.inode);
                         changed.push((place, seen.found.kind));
@@ -76,7 +76,7 @@ impl<S: Store> Run<'_, S> {
                 stamps.push(stamp);
             }
         }
-        for (stamp, seen) in stamps.into_iter().zip(see_all(self.store, &self.received.site, &paths)?) {
+        for (stamp, seen) in stamps.into_iter().zip(see_all(self.store, &self.received.location, &paths)?) {
             match seen {
                 _ if self.again => *stamp = stamp.doubted(),
                 Some(seen) if stamp.fits(&seen.found) => *stamp = Stamp::of(&seen),
@@ -119,7 +119,7 @@ impl<S: Store> Run<'_, S> {
         Status { found, mode, is_linked, .. }: Status,
         changed: &mut Vec<(String, Kind)>,
     ) -> Result<(), StoreError> {
-        let (store, place) = (self.store, self.received.site.place(path));
+        let (store, place) = (self.store, self.received.location.place(path));
         if let Some(time) = wanted.modified_ns
             && time != modified_ns(&found)
         {

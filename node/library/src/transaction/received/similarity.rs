@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ReceivedFolder, Site, Unfetched};
+use super::{FolderLocation, ReceivedFolder, Unfetched};
 use crate::{
     changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, version_file::VERSION_FILE,
 };
@@ -21,17 +21,17 @@ fn telling_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
 }
 
 impl ReceivedFolder {
-    /// Whether `manifest`, which would lie at `site`, has the path or the content of at least half of the files that were last
+    /// Whether `manifest`, which would lie at `location`, has the path or the content of at least half of the files that were last
     /// sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
     #[must_use]
-    pub fn is_similar(&self, site: &Site, manifest: &Manifest) -> bool {
+    pub fn is_similar(&self, location: &FolderLocation, manifest: &Manifest) -> bool {
         let last = self.entries.iter().filter(|(path, entry)| !entry.is_leftover && !is_bookkeeping(path));
         let last =
             last.filter(|(_, entry)| entry.item != Item::Folder).map(|(path, entry)| (path.as_str(), &entry.item));
-        has_half_of(&last.collect(), site, manifest)
+        has_half_of(&last.collect(), location, manifest)
             || are_most_found(manifest, |file| {
                 let file = &manifest.files()[file];
-                let entry = site.path(file.path.as_str()).and_then(|path| self.entries.get(path));
+                let entry = location.path(file.path.as_str()).and_then(|path| self.entries.get(path));
                 entry.is_some_and(|entry| entry.item == Item::File(file.size, file.root))
             })
     }
@@ -43,12 +43,12 @@ fn are_most_found(manifest: &Manifest, found: impl Fn(usize) -> bool) -> bool {
     2 * files.iter().filter(|file| found(**file)).count() > files.len()
 }
 
-/// Whether `manifest` at `site` has the path or the content of at least half of the files among `held`.
-fn has_half_of(held: &BTreeMap<&str, &Item>, site: &Site, manifest: &Manifest) -> bool {
+/// Whether `manifest` at `location` has the path or the content of at least half of the files among `held`.
+fn has_half_of(held: &BTreeMap<&str, &Item>, location: &FolderLocation, manifest: &Manifest) -> bool {
     let contents: BTreeSet<&Item> = held.values().copied().collect();
     let mut common = 0;
     for file in telling_files(manifest).map(|file| &manifest.files()[file]) {
-        if site.path(file.path.as_str()).is_some_and(|path| held.contains_key(path))
+        if location.path(file.path.as_str()).is_some_and(|path| held.contains_key(path))
             || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
         {
             common += 1;

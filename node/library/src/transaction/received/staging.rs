@@ -4,7 +4,7 @@
 //! counterpart in the received folder, inherits from that, and is moved to `new/` while it is empty.
 
 use super::{
-    Site,
+    FolderLocation,
     survey::{is_folder_at, nearest_folder},
 };
 use crate::{
@@ -14,19 +14,19 @@ use crate::{
 };
 
 /// Makes those folders in the `new/` of `work` that would otherwise give the wrong rights to `files`, which are paths of a
-/// manifest that is to lie at `site`.
+/// manifest that is to lie at `location`.
 pub(in crate::transaction) fn stage_folders<'a, S: Store>(
     store: &S,
-    (work, site): (&Work, &Site),
+    (work, location): (&Work, &FolderLocation),
     files: impl IntoIterator<Item = &'a str>,
 ) -> Result<(), StoreError> {
     // A retry uses the same temporary name, and so clears away what a crash has left.
     let name = format!(".banyan-{}", &blake3::hash(work.name.as_bytes()).to_hex()[..8]);
-    let top = if site.inner.is_empty() { &site.top } else { parent(&site.top) };
+    let top = if location.inner.is_empty() { &location.top } else { parent(&location.top) };
     let mut models = vec![(work.fresh(), nearest_folder(store, top)?.to_owned())];
     for folder in folders_of(files) {
         // A new folder inherits from the one above it, in `new/` as in the received folder.
-        if let Some(place) = site.path(folder).map(|path| site.place(path))
+        if let Some(place) = location.path(folder).map(|path| location.place(path))
             && is_folder_at(store, &place)?
         {
             models.push((path_of(&work.fresh(), folder), place));

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    Entry, Inner, Library, Receipt, ReceivedFolder, Site, Stamp, TransactionError,
+    Entry, FolderLocation, Inner, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
     tree::{self, Rights, below},
 };
 use crate::{
@@ -49,7 +49,7 @@ impl Unfetched {
 /// One scan of a received folder.
 pub(super) struct Look<'a, S> {
     pub(super) store: &'a S,
-    pub(super) site: &'a Site,
+    pub(super) location: &'a FolderLocation,
     pub(super) earlier: Option<&'a ReceivedFolder>,
     pub(super) survey: &'a mut Survey,
     /// Is called with the bytes that were read, and cancels by returning `false`.
@@ -110,18 +110,22 @@ pub(super) fn nearest_folder<'a, S: Store>(store: &S, mut place: &'a str) -> Res
     Ok(place)
 }
 
-/// What is at each of `paths` of the received folder at `site`.
-pub(super) fn see_all<S: Store>(store: &S, site: &Site, paths: &[&str]) -> Result<Vec<Option<Status>>, StoreError> {
-    let top = see(store, &site.top)?;
+/// What is at each of `paths` of the received folder at `location`.
+pub(super) fn see_all<S: Store>(
+    store: &S,
+    location: &FolderLocation,
+    paths: &[&str],
+) -> Result<Vec<Option<Status>>, StoreError> {
+    let top = see(store, &location.top)?;
     if top.is_none_or(|top| top.found.kind != Kind::Dir) {
         return Ok(paths.iter().map(|path| if path.is_empty() { top } else { None }).collect());
     }
     let mut all = Vec::with_capacity(paths.len());
-    for (path, glanced) in paths.iter().zip(glance(store, &site.top, paths.iter().copied())) {
+    for (path, glanced) in paths.iter().zip(glance(store, &location.top, paths.iter().copied())) {
         all.push(match glanced {
             _ if path.is_empty() => top,
             Some(_) => glanced,
-            None => see(store, &site.place(path))?,
+            None => see(store, &location.place(path))?,
         });
     }
     Ok(all)
@@ -134,7 +138,7 @@ impl<S: Store> Look<'_, S> {
         match item {
             Item::Folder => Ok(found.kind == Kind::Dir),
             Item::Link(_) if found.kind != Kind::Other => Ok(false),
-            Item::Link(text) => Ok(self.store.link_text(&self.site.place(path))?.as_ref() == Some(text)),
+            Item::Link(text) => Ok(self.store.link_text(&self.location.place(path))?.as_ref() == Some(text)),
             Item::File(size, _) if found.kind != Kind::File || found.size != *size => Ok(false),
             Item::File(_, hash) => match self.earlier.and_then(|received| received.entries.get(path)) {
                 Some(Entry { item: sent, stamp: Some(stamp), .. }) if stamp.vouches_for(seen) => Ok(sent == item),
@@ -155,13 +159,13 @@ impl<S: Store> Look<'_, S> {
 
     /// Whether `seen`, which is at `path`, may be `item`, but cannot be read. The steps then go by the recorded stamp.
     pub(super) fn is_unreadable(&self, path: &str, seen: &Status, item: &Item) -> bool {
-        check_readable(self.store, &self.site.place(path), seen, item).is_err()
+        check_readable(self.store, &self.location.place(path), seen, item).is_err()
     }
 
     /// Syncs the file at `path` before it is first read. A write through a memory mapping changes the file's times only
     /// if its page is clean, so a stamp that is taken while a page is dirty would hide later writes.
     fn write_back(&mut self, path: &str) {
-        let place = self.site.place(path);
+        let place = self.location.place(path);
         if self.survey.syncs < SYNCS_MAX && !self.survey.hashes.contains_key(&place) {
             self.survey.syncs += 1;
             // Not every system syncs a file that is open for reading.
@@ -180,7 +184,7 @@ impl<S: Store> Look<'_, S> {
     }
 
     fn hash(&mut self, path: &str, seen: &Status) -> Result<Option<Hash>, TransactionError> {
-        let place = self.site.place(path);
+        let place = self.location.place(path);
         if let Some((stamp, hash)) = self.survey.hashes.get(&place)
             && stamp.vouches_for(seen)
         {
@@ -196,14 +200,14 @@ impl<S: Store> Look<'_, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// The files of the transfer with `receipt` that lie at `site` already. `earlier` is the record of the received folder there, and
+    /// The files of the transfer with `receipt` that lie at `location` already. `earlier` is the record of the received folder there, and
     /// `inner` has those within it.
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.
     pub fn files_at_hand(
         &self,
-        (site, earlier, inner): (&Site, Option<&ReceivedFolder>, &Inner),
+        (location, earlier, inner): (&FolderLocation, Option<&ReceivedFolder>, &Inner),
         receipt: &Receipt,
         survey: &mut Survey,
         progress: &mut dyn FnMut(u64) -> bool,
@@ -213,7 +217,7 @@ impl<S: Store> Library<S> {
         let mut own_names = BTreeMap::new();
         if manifest.files().iter().filter(|file| below(file.path.as_str(), LINKS_DIR).is_some()).count() > 1 {
             let paths = earlier.into_iter().flat_map(|received| received.entries.keys());
-            own_names.extend(paths.map(|path| (substitute(&site.in_package(path)), path.as_str())));
+            own_names.extend(paths.map(|path| (substitute(&location.in_package(path)), path.as_str())));
         }
         let mut files = Vec::new();
         for (index, file) in manifest.files().iter().enumerate() {
@@ -221,12 +225,12 @@ impl<S: Store> Library<S> {
                 VERSION_FILE => None,
                 _ if manifest.empty_folder(index).is_some() => None,
                 path if below(path, LINKS_DIR).is_some() => own_names.get(path).copied(),
-                path => site.path(path),
+                path => location.path(path),
             };
             files.extend(path.map(|path| (index, path, Item::File(file.size, file.root))));
         }
-        let seen = see_all(&self.store, site, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
-        let mut look = Look { store: &self.store, site, earlier, survey, progress };
+        let seen = see_all(&self.store, location, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
+        let mut look = Look { store: &self.store, location, earlier, survey, progress };
         // The wanted permissions matter only for other users' files, and most received folders have none.
         let wanted = if seen.iter().flatten().all(|seen| seen.is_own) {
             Vec::new()
@@ -242,7 +246,7 @@ impl<S: Store> Library<S> {
                 && look.holds(path, &seen, &item)?
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {
-                in_place.insert(index, site.place(path));
+                in_place.insert(index, location.place(path));
             }
         }
         look.find_moved(inner, receipt, &mut in_place)?;

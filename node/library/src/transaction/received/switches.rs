@@ -76,12 +76,12 @@ impl<S: Store> Planner<'_, S> {
 
     /// Adds to `found` the links on the way from `path`, and its target. Returns whether `path` is a link.
     fn follow(&self, path: &str, found: &mut Vec<String>) -> bool {
-        let (store, site) = (self.look.store, self.look.site);
+        let (store, location) = (self.look.store, self.look.location);
         let (mut is_link, mut last) = (false, None);
         // The store's root acts as `/`, as it does in the targets that the store returns for absolute links.
-        resolves(&format!("/{}", site.place(path)), &mut |place| {
+        resolves(&format!("/{}", location.place(path)), &mut |place| {
             let place = place.trim_start_matches('/');
-            last = site.within(place).map(str::to_owned);
+            last = location.within(place).map(str::to_owned);
             let Ok(Some(text)) = store.read_link(place) else { return Hop::Other };
             is_link = true;
             found.extend(last.take());
@@ -125,18 +125,18 @@ impl Update {
     #[must_use]
     pub fn dead_links(&self) -> Listing {
         let mut listing = Listing::default();
-        listing.extend(self.steps.dead_links.iter().map(|path| self.received.site.shown(path)));
+        listing.extend(self.steps.dead_links.iter().map(|path| self.received.location.shown(path)));
         listing
     }
 
     /// Finds the links that resolve at the sender and will not here. The update treats them as not having arrived.
     /// `root` is the absolute path of the store, and `on_disk` looks at an absolute path.
     pub fn check_links(&mut self, root: &str, on_disk: &dyn Fn(&str) -> Hop) {
-        let (site, options) = (&self.received.site, &self.received.options);
+        let (location, options) = (&self.received.location, &self.received.options);
         if options.outward_links.is_empty() {
             return;
         }
-        let top = format!("{}/{}", root.trim_end_matches('/'), site.top);
+        let top = format!("{}/{}", root.trim_end_matches('/'), location.top);
         let removed: BTreeSet<&str> = self.steps.removals.iter().map(|(path, _)| path.as_str()).collect();
         let companions: BTreeSet<&str> = options.companions.iter().map(String::as_str).collect();
         let is_in_companion = |place: &str| {
@@ -152,7 +152,7 @@ impl Update {
             None if below(&top, place).is_some() || is_in_companion(place) => Hop::Other,
             None => on_disk(place),
         };
-        let links = options.outward_links.iter().filter_map(|link| site.path(link));
+        let links = options.outward_links.iter().filter_map(|link| location.path(link));
         let sent = links.filter(|path| self.tree.wanted.contains_key(*path));
         let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut look)).map(str::to_owned).collect();
         self.steps.dead_links = dead;

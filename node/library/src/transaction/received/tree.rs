@@ -14,9 +14,9 @@ use crate::{
     version_file::VERSION_FILE,
 };
 
-/// The location of a received folder in its library. It is unrelated to the sites of the mesh.
+/// The location of a received folder in its library.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Site {
+pub struct FolderLocation {
     /// The path of the received folder's *top*: a folder, or a single file.
     pub top: String,
     /// The path in the transfer's manifest that the top stands for. Empty for the package's own folder.
@@ -55,7 +55,7 @@ pub(super) enum Rights {
     },
 }
 
-impl Site {
+impl FolderLocation {
     /// The path in the store of `path`, which begins at the top.
     #[must_use]
     pub fn place(&self, path: &str) -> String {
@@ -167,15 +167,15 @@ impl Tree {
     }
 
     /// Gives the folders and links their modes and dates.
-    fn describe(&mut self, site: &Site, attributes: &Attributes) {
+    fn describe(&mut self, location: &FolderLocation, attributes: &Attributes) {
         let top = attributes.top_mode.map(|mode| ("", mode));
         for (path, mode) in attributes.private_folders.iter().map(|(path, mode)| (path.as_str(), *mode)).chain(top) {
-            if let Some(wanted) = self.other_than_file(site, path) {
+            if let Some(wanted) = self.other_than_file(location, path) {
                 wanted.rights = Rights::Rough { is_program: None, private: Some(mode) };
             }
         }
         for (path, mode, modified_ns) in &attributes.exact_entries {
-            let Some(wanted) = self.other_than_file(site, path) else { continue };
+            let Some(wanted) = self.other_than_file(location, path) else { continue };
             wanted.modified_ns = Some(*modified_ns);
             if attributes.pushed {
                 wanted.rights = Rights::Exact(mode & MODE_BITS);
@@ -185,13 +185,13 @@ impl Tree {
         }
     }
 
-    fn other_than_file(&mut self, site: &Site, in_package: &str) -> Option<&mut Wanted> {
-        self.wanted.get_mut(site.path(in_package)?).filter(|wanted| wanted.file.is_none())
+    fn other_than_file(&mut self, location: &FolderLocation, in_package: &str) -> Option<&mut Wanted> {
+        self.wanted.get_mut(location.path(in_package)?).filter(|wanted| wanted.file.is_none())
     }
 }
 
-/// The tree of the transfer with `receipt` at `site`. `None` if its link list is not valid, or its paths contradict each other.
-pub(in crate::transaction) fn build(site: &Site, receipt: &Receipt, made: &Made) -> Option<Tree> {
+/// The tree of the transfer with `receipt` at `location`. `None` if its link list is not valid, or its paths contradict each other.
+pub(in crate::transaction) fn build(location: &FolderLocation, receipt: &Receipt, made: &Made) -> Option<Tree> {
     let manifest = &receipt.manifest;
     let none = Attributes::default();
     let attributes = receipt.attributes.as_ref().unwrap_or(&none);
@@ -200,9 +200,9 @@ pub(in crate::transaction) fn build(site: &Site, receipt: &Receipt, made: &Made)
     for (index, (file, wanted)) in manifest.files().iter().zip(&files).enumerate() {
         let path = file.path.as_str();
         if let Some(folder) = manifest.empty_folder(index) {
-            tree.add(site.path(folder)?, Wanted::plain(Item::Folder))?;
+            tree.add(location.path(folder)?, Wanted::plain(Item::Folder))?;
         } else if path != VERSION_FILE && below(path, LINKS_DIR).is_none() {
-            tree.add(site.path(path)?, wanted.clone())?;
+            tree.add(location.path(path)?, wanted.clone())?;
         }
     }
     let links = if made.link_list.is_empty() { LinkList::default() } else { LinkList::decode(&made.link_list)? };
@@ -212,10 +212,10 @@ pub(in crate::transaction) fn build(site: &Site, receipt: &Receipt, made: &Made)
             Link::Symbolic(text) => Wanted::plain(Item::Link(text)),
             Link::Hard(file) => files[manifest.files().binary_search_by(|it| it.path.cmp(&file)).ok()?].clone(),
         };
-        tree.add(site.path(&path)?, wanted)?;
+        tree.add(location.path(&path)?, wanted)?;
     }
     tree.add_folders()?;
-    tree.describe(site, attributes);
+    tree.describe(location, attributes);
     Some(tree)
 }
 

@@ -9,7 +9,7 @@ use crate::{
     link_list::{LINK_LIST, Link, LinkList},
     options::TransferOptions,
     store::sim::{Fault, Keep, What},
-    transaction::received::{Effects, Inner, Site, Survey, old_name},
+    transaction::received::{Effects, FolderLocation, Inner, Survey, old_name},
     version_file::Title,
 };
 
@@ -57,10 +57,10 @@ fn send_part(
     let manifest = Arc::clone(&origin.manifest);
     let attributes = Attributes::of_transfer(manifest.files().iter().map(|_| None), std::iter::empty(), true);
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_options(options);
-    let site = Site { top: "p".to_owned(), inner: String::new() };
+    let location = FolderLocation { top: "p".to_owned(), inner: String::new() };
     let earlier = library.received_folders()?.pop().map_or_else(|| library.former_received("p"), |it| Ok(Some(it)))?;
     let (inner, mut survey) = (Inner::new(), Survey::default());
-    let at = (&site, earlier.as_ref(), &inner);
+    let at = (&location, earlier.as_ref(), &inner);
     let title = Title::read(&origin.files["version.ini"], "version.ini").ok();
     let receipt = Receipt { manifest: Arc::clone(&manifest), title, authors: Vec::new(), attributes: Some(attributes) };
     let mut unfetched = library.files_at_hand(at, &receipt, &mut survey, &mut |_| true)?;
@@ -71,7 +71,7 @@ fn send_part(
         unfetched.deferred = files.filter(|file| deferred.contains(&manifest.files()[*file].path.as_str())).collect();
     }
     library.rebase("w", &manifest)?;
-    let mut download = library.download_for_received("w", manifest, (&site, &unfetched))?;
+    let mut download = library.download_for_received("w", manifest, (&location, &unfetched))?;
     for piece in download.have().missing().collect::<Vec<_>>() {
         download.write_piece(Instant::now(), piece, origin.piece(piece))?;
     }

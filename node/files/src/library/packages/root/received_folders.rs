@@ -27,9 +27,9 @@ impl Root {
         match self.library.received_folders() {
             Ok(received_folders) => {
                 for received in received_folders {
-                    let top = received.site.top.clone();
+                    let top = received.location.top.clone();
                     if let Some(before) = lock(&self.received_folders).insert(top.clone(), Arc::new(received)) {
-                        self.schedule_scan(&before.site.top, Change::Final);
+                        self.schedule_scan(&before.location.top, Change::Final);
                     }
                 }
             }
@@ -77,7 +77,7 @@ impl Root {
     /// Deletes the records of the received folders within `outer` that it `overlaps`. Also those of received folders that are
     /// gone, if `outer` brings their tops back. Blocks.
     pub(crate) fn forget_received_in(&self, outer: &ReceivedFolder, overlaps: &[String]) -> Result<(), StoreError> {
-        let below = format!("{}/", outer.site.top);
+        let below = format!("{}/", outer.location.top);
         let tops = tops_below(&lock(&self.received_folders), &below);
         for top in tops {
             let path = &top[below.len()..];
@@ -115,7 +115,7 @@ impl Root {
 
     /// Lists `received`. It is compared with the disk unless it `is_whole`. Blocks.
     pub(crate) fn set_received(&self, received: Arc<ReceivedFolder>, is_whole: bool) -> Option<Local> {
-        let top = received.site.top.clone();
+        let top = received.location.top.clone();
         lock(&self.received_folders).insert(top.clone(), Arc::clone(&received));
         let local = if is_whole { self.listed(received, Audit::default()) } else { self.read_received(received) };
         match &local {
@@ -142,14 +142,14 @@ impl Root {
     pub(super) fn read_received(&self, received: Arc<ReceivedFolder>) -> Result<Local, TransactionError> {
         let mut audit = self.library.audit_received(&received)?;
         if audit.is_damaged() {
-            audit.excuse_parts(&self.received_within(&received.site.top));
+            audit.excuse_parts(&self.received_within(&received.location.top));
         }
         self.listed(received, audit)
     }
 
     fn listed(&self, received: Arc<ReceivedFolder>, audit: Audit) -> Result<Local, TransactionError> {
-        let title = received.receipt.title.clone().map_or_else(|| Title::new(&received.site.top, "0"), Ok)?;
-        let created = self.created(&received.site.top);
+        let title = received.receipt.title.clone().map_or_else(|| Title::new(&received.location.top, "0"), Ok)?;
+        let created = self.created(&received.location.top);
         Ok(Local {
             title,
             content: Content::Received(received, Arc::new(audit)),

@@ -192,8 +192,8 @@ fn verify_with_parts(
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<String>, LibraryError> {
     let mut clauses: Vec<String> = verify_received(root, whole, progress)?.into_iter().collect();
-    for (top, part) in root.received_within(&whole.site.top) {
-        if part.is_part_of((&whole.site, Some(whole)), &top)
+    for (top, part) in root.received_within(&whole.location.top) {
+        if part.is_part_of((&whole.location, Some(whole)), &top)
             && let Some(damage) = verify_received(root, &part, progress)?
         {
             clauses.push(format!("in its part {top}: {damage}"));
@@ -209,7 +209,7 @@ fn verify_received(
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<String>, LibraryError> {
     let verified = Arc::new(root.library.verify_received(received, progress)?);
-    let unread = || LibraryError::Io(format!("{} cannot be read", received.site.top));
+    let unread = || LibraryError::Io(format!("{} cannot be read", received.location.top));
     Ok(root.set_received(verified, false).ok_or_else(unread)?.damage())
 }
 

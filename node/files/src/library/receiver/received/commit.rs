@@ -81,14 +81,14 @@ impl Incoming {
     /// The absolute path of the file or folder at `to`.
     fn path_at(&self, to: &Destination) -> PathBuf {
         let source = self.attributes().source_in_package(self.name());
-        to.root.path.join(to.site.place(to.site.path(&source).unwrap_or_default()))
+        to.root.path.join(to.location.place(to.location.path(&source).unwrap_or_default()))
     }
 
     /// Gives the job the outcome that the sender asks for.
     pub(super) fn note_outcome(&self, job: &Job, to: &Destination, outcome: Outcome) {
         let serial = self.attributes().terms.map_or(0, |terms| terms.serial);
         let path = self.path_at(to).display().to_string();
-        let top = to.root.path.join(&to.site.top).display().to_string();
+        let top = to.root.path.join(&to.location.top).display().to_string();
         let earlier_sender = job.earlier_sender.get().copied().flatten();
         job.findings().outcome = Some(Outcome { serial, path, top, earlier_sender, ..outcome });
     }
@@ -106,7 +106,7 @@ impl Receiver {
             return Ok(false);
         }
         let Some(made) = incoming.known_made(to) else { return Ok(false) };
-        let folder_lock = self.lock_folder_for(job, (&to.root, &to.site.top)).await?;
+        let folder_lock = self.lock_folder_for(job, (&to.root, &to.location.top)).await?;
         let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
         let touch_up = move |root: &Root| {
             // Another transfer may have been committed meanwhile.
@@ -145,7 +145,7 @@ impl Receiver {
         unfetched: Unfetched,
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
-        let _folder_lock = self.lock_folder_for(job, (&planned.root, &planned.site.top)).await?;
+        let _folder_lock = self.lock_folder_for(job, (&planned.root, &planned.location.top)).await?;
         let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
         let clear = move |root: &Root| {
@@ -171,7 +171,7 @@ impl Receiver {
         fetched: Fetched,
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
-        let folder_lock = self.lock_folder_for(job, (&planned.root, &planned.site.top)).await?;
+        let folder_lock = self.lock_folder_for(job, (&planned.root, &planned.location.top)).await?;
         job.set_running(Phase::Committing);
         let (receiver, running, known, so_far) =
             (Arc::clone(self), Arc::clone(job), incoming.clone(), Arc::clone(progress));
@@ -250,7 +250,7 @@ impl Receiver {
         let is_missed = job.options.get().is_some() || (!incoming.options().name.is_empty() && !to.has_had(incoming));
         let missed = if is_missed { author_of(&incoming.receipt) } else { None };
         match incoming.pushed_by.or(missed) {
-            Some(sender) => self.add_pending_run(&to.root, PendingRun::new(job, &to.site.top, sender)),
+            Some(sender) => self.add_pending_run(&to.root, PendingRun::new(job, &to.location.top, sender)),
             None => Ok(()),
         }
     }
@@ -275,13 +275,13 @@ impl Receiver {
         let deliver = move || {
             if let Some(text) = shortfall {
                 // The program must not run on an incomplete folder. The transfer that completes it records the run again.
-                at.root.remove_pending_run(&at.site.top, running.package)?;
+                at.root.remove_pending_run(&at.location.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
             }
             let keep_going = || running.keep_going();
             let add_pending_run = || receiver.add_pending_run_for(&running, &incoming, &at);
             let delivered = receiver.deliver(
-                (&at.root, &at.site.top),
+                (&at.root, &at.location.top),
                 incoming.options().overwrite,
                 (&add_pending_run, &keep_going),
             )?;
@@ -291,10 +291,10 @@ impl Receiver {
             Ok(delivered.is_new)
         };
         if self.cx.blocking(deliver).await? {
-            let top = to.site.top.clone();
+            let top = to.location.top.clone();
             to.root.operate(&self.cx, move |root| note_link_in_inbox(root, &top)).await;
         }
-        self.run_program_for(job, (&to.root, &to.site.top), folder_lock).await
+        self.run_program_for(job, (&to.root, &to.location.top), folder_lock).await
     }
 }
 

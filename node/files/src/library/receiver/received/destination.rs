@@ -9,7 +9,7 @@ use std::{path::Path, sync::Arc};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Inner, ReceivedFolder, SUPERSEDED, Sender, Site, Unfetched, fold,
+    FolderLocation, Inner, ReceivedFolder, SUPERSEDED, Sender, Unfetched, fold,
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     store::{Kind, Store, parts, path_of},
     version_file::is_version_file_name,
@@ -29,7 +29,7 @@ const INTO_DEPTH_MAX: usize = 12;
 #[derive(Debug, Clone)]
 pub(crate) struct Destination {
     pub(super) root: Arc<Root>,
-    pub(super) site: Site,
+    pub(super) location: FolderLocation,
     pub(super) earlier: Option<Arc<ReceivedFolder>>,
     pub(super) inner: Inner,
     /// Whether anything but an empty folder is there.
@@ -37,9 +37,9 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    /// The site and the records, as the library's operations take them.
-    pub(super) fn at(&self) -> (&Site, Option<&ReceivedFolder>, &Inner) {
-        (&self.site, self.earlier.as_deref(), &self.inner)
+    /// The location and the records, as the library's operations take them.
+    pub(super) fn at(&self) -> (&FolderLocation, Option<&ReceivedFolder>, &Inner) {
+        (&self.location, self.earlier.as_deref(), &self.inner)
     }
 
     /// Whether there is nothing to compare the transfer with.
@@ -60,9 +60,9 @@ impl Destination {
     }
 
     fn parts(&self, incoming: &Incoming) -> impl Iterator<Item = &Arc<ReceivedFolder>> {
-        let whole = (&self.site, self.earlier.as_deref());
+        let whole = (&self.location, self.earlier.as_deref());
         let parts = self.inner.iter().filter(move |(top, inner)| inner.is_part_of(whole, top));
-        parts.filter(|(top, part)| part.is_affected_by((&self.site, &incoming.receipt), top)).map(|(_, part)| part)
+        parts.filter(|(top, part)| part.is_affected_by((&self.location, &incoming.receipt), top)).map(|(_, part)| part)
     }
 
     /// Chooses among `roots`, which are not empty. Fails if the place is not open to `incoming`. Blocks.
@@ -81,7 +81,7 @@ impl Destination {
     /// This place as it is now: another transfer or a user may have changed it. `None` if `incoming` now goes elsewhere. Blocks.
     pub(super) fn chosen_again(&self, roots: &[Arc<Root>], incoming: &Incoming) -> Result<Option<Self>, LibraryError> {
         let to = Self::choose(roots, incoming)?;
-        Ok((to.site == self.site && Arc::ptr_eq(&to.root, &self.root)).then_some(to))
+        Ok((to.location == self.location && Arc::ptr_eq(&to.root, &self.root)).then_some(to))
     }
 
     /// Fails if the place holds what was never sent, unless that is mostly the `unfetched` files of `incoming`.
@@ -99,14 +99,15 @@ impl Destination {
             let part = &self.inner[top];
             if incoming.options().adopt
                 || incoming.options().exact
-                || part.is_part_of((&self.site, self.earlier.as_deref()), top)
+                || part.is_part_of((&self.location, self.earlier.as_deref()), top)
             {
                 continue;
             }
-            let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
-            if sender_of(part).as_ref() != Some(&incoming.sender) && !part.is_similar(&site, &incoming.receipt.manifest)
+            let location = FolderLocation { top: part.location.top.clone(), inner: path_of(&self.location.inner, top) };
+            if sender_of(part).as_ref() != Some(&incoming.sender)
+                && !part.is_similar(&location, &incoming.receipt.manifest)
             {
-                return Err(Self { site, ..self.clone() }.unrelated_content(incoming));
+                return Err(Self { location, ..self.clone() }.unrelated_content(incoming));
             }
         }
         Ok(())
@@ -121,7 +122,7 @@ impl Destination {
         if !incoming.options().name.is_empty() {
             match (&in_place, into) {
                 (Some((root, held)), _) if held.receipt.manifest != incoming.receipt.manifest => {
-                    return Self::at_path(root, held.site.top.clone(), incoming);
+                    return Self::at_path(root, held.location.top.clone(), incoming);
                 }
                 (None, Some(into)) if received_around(roots, into).is_some() => {
                     return Self::within(roots, into, incoming);
@@ -133,11 +134,14 @@ impl Destination {
             if let Some(held) =
                 root.all_received().into_iter().find(|it| it.receipt.manifest == incoming.receipt.manifest)
             {
-                return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), incoming)? });
+                return Ok(Self {
+                    location: held.location.clone(),
+                    ..Self::at_path(root, held.location.top.clone(), incoming)?
+                });
             }
         }
         match (in_place, into) {
-            (Some((root, held)), _) => Self::at_path(&root, held.site.top.clone(), incoming),
+            (Some((root, held)), _) => Self::at_path(&root, held.location.top.clone(), incoming),
             (None, Some(into)) if received_around(roots, into).is_some() => Self::within(roots, into, incoming),
             (None, _) => Self::by_name(roots, incoming),
         }
@@ -178,7 +182,8 @@ impl Destination {
         }
         // An earlier transfer may lie under another name: see `legacy`.
         for root in roots {
-            let mut tops: Vec<String> = root.all_received().iter().map(|received| received.site.top.clone()).collect();
+            let mut tops: Vec<String> =
+                root.all_received().iter().map(|received| received.location.top.clone()).collect();
             tops.push(root.folder_for_title(&incoming.title().name, Some(&incoming.sender)));
             tops.retain(|top| !top.contains('/') && *top != name);
             if let Some(top) = tops.into_iter().find(|top| root.sent_to(top).is_some_and(|it| is_own(&it, incoming))) {
@@ -205,7 +210,7 @@ impl Destination {
         let is_put_into = incoming.options().into.is_some()
             && (incoming.attributes().pushed
                 || top.contains('/')
-                || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
+                || earlier.as_ref().is_some_and(|it| !it.location.inner.is_empty()));
         let has_own_folder = incoming.attributes().single_file && !is_put_into;
         if has_own_folder || earlier.as_ref().is_some_and(|earlier| earlier.is_nested_at(&inner)) {
             inner.clear();
@@ -213,7 +218,7 @@ impl Destination {
         let to = Self {
             root: Arc::clone(root),
             inner: root.received_within(&top),
-            site: Site { top, inner },
+            location: FolderLocation { top, inner },
             earlier,
             is_occupied,
         };
@@ -221,7 +226,7 @@ impl Destination {
             && to.is_occupied
             && !incoming.options().adopt
             && sender_of(earlier).as_ref() != Some(&incoming.sender)
-            && !earlier.is_similar(&to.site, &incoming.receipt.manifest)
+            && !earlier.is_similar(&to.location, &incoming.receipt.manifest)
         {
             return Err(to.unrelated_content(incoming));
         }
@@ -231,7 +236,7 @@ impl Destination {
     /// The error for a place that holds content unrelated to `incoming`.
     fn unrelated_content(&self, incoming: &Incoming) -> LibraryError {
         let mut text =
-            format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
+            format!("{} has little in common with what is sent", self.root.path.join(&self.location.top).display());
         if incoming.attributes().pushed {
             text += "; use --as to choose another name, or --adopt to update this folder";
         }
@@ -241,7 +246,7 @@ impl Destination {
 
 /// The error for a transfer that began before that of `newer`.
 pub(super) fn superseded(root: &Root, newer: &ReceivedFolder) -> LibraryError {
-    let path = root.path.join(&newer.site.top);
+    let path = root.path.join(&newer.location.top);
     let whose = sender_of(newer).map(|sender| format!(", {}", sender.version())).unwrap_or_default();
     LibraryError::Changed(format!("{} {SUPERSEDED}{whose}", path.display()))
 }

@@ -224,7 +224,7 @@ impl Receiver {
             self.abandon(&to.root, fetched.work).await?;
             return Err(LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version)));
         }
-        let old = (&to.root, Places::ReceivedFolder(to.site.clone()));
+        let old = (&to.root, Places::ReceivedFolder(to.location.clone()));
         fetched.download =
             self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &bad_sources)).await?;
         let deferred = fetched.unfetched.deferred.iter().flat_map(|file| incoming.receipt.manifest.pieces_of(*file));
@@ -382,8 +382,8 @@ impl Receiver {
             let mut download = opened?;
             download.set_attributes(known.attributes())?;
             copy_made(&mut download, &to)?;
-            let donors = receiver.donors(root, &to.site.top);
-            reuse::fill(&mut download, (root, &[Places::ReceivedFolder(to.site.clone())]), &donors, &job)?;
+            let donors = receiver.donors(root, &to.location.top);
+            reuse::fill(&mut download, (root, &[Places::ReceivedFolder(to.location.clone())]), &donors, &job)?;
             job.note_holders(params.had_by.iter().copied());
             Ok((Fetched { download, work, unfetched }, params))
         };
@@ -405,7 +405,7 @@ fn begin(
     if root.library.paused(work)?.is_some_and(|paused| paused != manifest.encode()) {
         root.library.rebase(work, manifest)?;
     }
-    match root.library.download_for_received(work, Arc::clone(manifest), (&to.site, unfetched)) {
+    match root.library.download_for_received(work, Arc::clone(manifest), (&to.location, unfetched)) {
         Err(TransactionError::Store(StoreError::Name(names))) => Err(LibraryError::BadPackage(format!(
             "the disk of {} cannot hold the name of {names}",
             root.path.display()

@@ -66,7 +66,7 @@ impl Progress {
         let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
             // Space that is freed on another disk is of no use to the download.
-            let update = if is_on_disk_of(&to.root.path, &to.site.top) { update.as_ref() } else { None };
+            let update = if is_on_disk_of(&to.root.path, &to.location.top) { update.as_ref() } else { None };
             let mut demand = demand(incoming, unfetched, update, &mut self.needed_bytes);
             demand.needs.retain(|need| !pointers.contains(&need.file));
             demand

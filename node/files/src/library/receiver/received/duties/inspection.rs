@@ -72,11 +72,11 @@ fn inspect_standing(
     let held = held_for(roots, &location.name, location.into.as_deref()).or_else(|| {
         // A name that this disk cannot store has been changed.
         let Content::Received(received, _) = &copy?.content else { return None };
-        let found = roots.iter().find_map(|root| Some((Arc::clone(root), root.received(&received.site.top)?)));
+        let found = roots.iter().find_map(|root| Some((Arc::clone(root), root.received(&received.location.top)?)));
         found.filter(|(_, received)| received.options.record == record.bytes())
     });
     let Some((root, received)) = held else { return lacking(None) };
-    let local = root.packages().get(&received.site.top).cloned();
+    let local = root.packages().get(&received.location.top).cloned();
     let damage = local.as_ref().and_then(Local::damage);
     if received.options.record != record.bytes() {
         return match damage {
@@ -96,7 +96,7 @@ fn inspect_standing(
         // The folder has not been scanned yet.
         return Found::Settled(DutyState::Working, None);
     }
-    if damage.is_some() || pending_runs.contains(&(received.site.top.clone(), *package)) {
+    if damage.is_some() || pending_runs.contains(&(received.location.top.clone(), *package)) {
         return lacking(damage);
     }
     Found::Settled(DutyState::Done, None)

@@ -164,11 +164,11 @@ impl Receiver {
         self.stop_waiting_download(&subject);
         let job = self.jobs.begin(Kind::Remove, received.receipt.manifest.id(), subject, None)?;
         let delete = async {
-            let _folder_lock = self.lock_folder_for(&job, (&root, &received.site.top)).await?;
+            let _folder_lock = self.lock_folder_for(&job, (&root, &received.location.top)).await?;
             let (receiver, job) = (Arc::clone(self), Arc::clone(&job));
             // Another transfer may have been committed meanwhile.
             let delete = move |_: &_| match withdrawn_received(&roots, &withdrawal) {
-                Some((root, received)) => receiver.remove(&root, &received.site.top, &job, false),
+                Some((root, received)) => receiver.remove(&root, &received.location.top, &job, false),
                 None => Ok(()),
             };
             root.operate(&self.cx, delete).await
