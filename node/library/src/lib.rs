@@ -14,6 +14,7 @@
 
 pub mod attributes;
 pub mod author;
+mod batches;
 pub mod bitfield;
 pub mod cancel;
 pub mod catalog;
@@ -21,7 +22,6 @@ pub mod cbor;
 mod changes;
 pub mod download;
 mod excludes;
-mod instalments;
 pub mod journal;
 mod link_list;
 mod link_paths;
@@ -42,12 +42,12 @@ mod transfer;
 pub mod unpack;
 pub mod version_file;
 pub mod wire;
+pub use batches::SpaceNeed;
 pub use changes::{Change, Changes, Removal, Terms};
 pub use download::ring::FOLLOWED;
 pub use download::seeders::{CongestedSeeders, Swarm};
 pub use download::surroundings::{Position, Surroundings};
 pub use excludes::{Excludes, NameRules, TooManyRules};
-pub use instalments::Need;
 pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
 pub use link_paths::{Hop, resolves};
 pub use options::{LINK_LIST_TOLD_BYTES_MAX, TransferOptions};
@@ -69,15 +69,15 @@ pub use store::{
 pub use target::Target;
 pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
 pub use transaction::received::{
-    Applied, Effects, FolderLocation, Gains, Inner, Made, ReceivedFolder, Survey, Unfetched, Update, old_name,
+    Applied, Effects, FolderLocation, FreedSpace, Inner, Made, ReceivedFolder, Survey, Unfetched, Update, old_name,
 };
 pub use transfer::{
     Sender, Subject, TransferName,
     audience::{Audience, Availability, Known, Names},
-    reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
+    receiver_state::{AfterAttempt, BeforePlan, DiskSpace, PausedDownload, ReceiverState, SpaceDemand, Work},
     recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
-    roll::{Signal, TARGETS_MAX, TargetTable},
     rounds::{Condition, Ending, Rounds, Step},
     summary::{SUMMARIES_MAX, Summary},
+    target_table::{Signal, TARGETS_MAX, TargetTable},
 };
 pub use wire::{Place, Platform, PushReport, Query};

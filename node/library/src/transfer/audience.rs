@@ -188,7 +188,7 @@ mod tests {
             node(5, "desk", "c", "south", Availability::Gone),
         ]);
         let audience = |to: &str| Audience::new(&to.split(',').map(str::to_owned).collect::<Vec<_>>());
-        for (to, meant) in [
+        for (to, targeted) in [
             ("all", &[1, 2, 5][..]),
             ("all,desk", &[1, 2, 4, 5]),
             ("pc2,desk", &[2, 4, 5]),
@@ -199,7 +199,7 @@ mod tests {
             (&peer(3).to_string(), &[3]),
         ] {
             let selected: BTreeSet<PeerId> = audience(to).select(&known).map(|(peer, ..)| peer).collect();
-            assert_eq!(selected, meant.iter().copied().map(peer).collect(), "{to}");
+            assert_eq!(selected, targeted.iter().copied().map(peer).collect(), "{to}");
         }
         assert_eq!(audience("pc1,pc9,site=east").unmatched(&known), ["pc9", "site=east"]);
         assert!(audience("pc1,pc9").is_closed() && !audience("pc1,pc?").is_closed());

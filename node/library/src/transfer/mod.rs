@@ -4,15 +4,15 @@
 //! A subject is a transfer or an author's package. Both travel in the same pieces. [`title`] says how a transfer is named
 //! where a package's title is expected.
 //!
-//! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`roll`] has the state of each [`recipient`].
-//! [`reception`] is the receiver's state machine, and a [`summary`] tells other nodes what a receiver holds.
+//! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`targets`] has the state of each [`recipient`].
+//! [`receiver_state`] is the receiver's state machine, and a [`summary`] tells other nodes what a receiver holds.
 
 pub(crate) mod audience;
-pub(crate) mod reception;
+pub(crate) mod receiver_state;
 pub(crate) mod recipient;
-pub(crate) mod roll;
 pub(crate) mod rounds;
 pub(crate) mod summary;
+pub(crate) mod target_table;
 #[cfg(test)]
 mod tests;
 pub(crate) mod title;
@@ -50,12 +50,12 @@ pub struct TransferName {
 pub struct Sender(pub(crate) String);
 
 impl Subject {
-    /// The heading, if this is a transfer.
+    /// The name and the sender, if this is a transfer.
     #[must_use]
     pub const fn transfer(&self) -> Option<&TransferName> {
         match self {
             Self::Package(_) => None,
-            Self::Transfer(heading) => Some(heading),
+            Self::Transfer(transfer) => Some(transfer),
         }
     }
 

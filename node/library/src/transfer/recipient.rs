@@ -16,7 +16,7 @@ pub const NO_LIBRARY: &str = "it has no library";
 /// The text by which a receiver's reason says that a later transfer has updated its folder.
 pub const SUPERSEDED: &str = "has been updated by a newer sending";
 
-/// A target of a push. Only its [`TargetTable`](super::roll::TargetTable) changes its state.
+/// A target of a push. Only its [`TargetTable`](super::target_table::TargetTable) changes its state.
 #[derive(Debug)]
 pub struct Recipient {
     pub(super) state: State,

@@ -11,7 +11,7 @@ use banyan_gossip::PeerId;
 use super::{
     audience::{Audience, Availability, Known},
     recipient::Recipient,
-    roll::TargetTable,
+    target_table::TargetTable,
 };
 
 /// The interval between checks for nodes that have come online.
@@ -33,7 +33,7 @@ pub struct Rounds<E> {
     is_relisted: bool,
     known: Known,
     /// The nodes that have answered that they have no library, although their rows show one.
-    desks: BTreeSet<PeerId>,
+    without_library: BTreeSet<PeerId>,
     is_listing_fresh: bool,
     /// The targets of the present round.
     asked: Vec<PeerId>,
@@ -100,7 +100,7 @@ impl<E> Rounds<E> {
             offered_until,
             is_relisted,
             known: Known::new(),
-            desks: BTreeSet::new(),
+            without_library: BTreeSet::new(),
             is_listing_fresh: true,
             asked: Vec::new(),
             confirmations_left: 0,
@@ -125,80 +125,80 @@ impl<E> Rounds<E> {
 
     /// Makes the `known` nodes that the audience selects the targets. One that has answered in an earlier round keeps its
     /// outcome.
-    pub fn handle_known(&mut self, roll: &mut TargetTable, known: Known, condition: Condition) -> Step<E> {
+    pub fn handle_known(&mut self, targets: &mut TargetTable, known: Known, condition: Condition) -> Step<E> {
         self.known = known;
-        self.drop_unmeant(roll);
+        self.drop_untargeted(targets);
         for (peer, names, availability) in self.audience.select(&self.known) {
-            if roll.get(&peer).is_none_or(Recipient::is_absent) {
-                roll.add(peer, availability, names.label.clone());
+            if targets.get(&peer).is_none_or(Recipient::is_absent) {
+                targets.add(peer, availability, names.label.clone());
             }
         }
-        roll.unknown = self.audience.unmatched(&self.known);
-        let pending = roll.pending().count();
+        targets.unknown = self.audience.unmatched(&self.known);
+        let pending = targets.pending().count();
         let is_fresh = std::mem::take(&mut self.is_listing_fresh);
         if self.is_relisted && !is_fresh && (pending > 0 || condition.has_changed) { Step::Relist } else { Step::Check }
     }
 
     /// A new snapshot has taken the place of the last.
-    pub fn handle_packed(&mut self, roll: &mut TargetTable) -> Step<E> {
+    pub fn handle_packed(&mut self, targets: &mut TargetTable) -> Step<E> {
         if !std::mem::take(&mut self.is_beginning_again) {
             return Step::Check;
         }
         self.repacks += 1;
         self.is_listing_fresh = true;
-        self.desks.clear();
-        roll.recipients.retain(|_, target| target.is_done());
+        self.without_library.clear();
+        targets.recipients.retain(|_, target| target.is_done());
         Step::Look
     }
 
     /// The source cannot be listed. A transfer that is kept on offer survives that: a network share may be mounted again.
-    pub fn handle_unlisted(&mut self, now: Instant, roll: &mut TargetTable, error: E) -> Step<E> {
+    pub fn handle_unlisted(&mut self, now: Instant, targets: &mut TargetTable, error: E) -> Step<E> {
         if !self.is_offered(now) {
             return Step::End(Ending::Failed(error));
         }
         if std::mem::take(&mut self.is_beginning_again) {
-            roll.recipients.retain(|_, target| target.is_done());
+            targets.recipients.retain(|_, target| target.is_done());
         }
         Step::Stall(STALL_INTERVAL, error)
     }
 
     /// The targets that are still pending can hold the snapshot.
-    pub fn handle_checked(&mut self, now: Instant, roll: &mut TargetTable) -> Step<E> {
-        self.asked = roll.pending().collect();
+    pub fn handle_checked(&mut self, now: Instant, targets: &mut TargetTable) -> Step<E> {
+        self.asked = targets.pending().collect();
         self.confirmations_left = CONFIRMATIONS_MAX;
-        if self.asked.is_empty() { self.conclude(now, roll) } else { Step::Offer }
+        if self.asked.is_empty() { self.conclude(now, targets) } else { Step::Offer }
     }
 
     /// A round has ended, with or without failed targets, or was cut short. A target that is done but has no outcome for this
     /// command is asked again: it attached the offer to a job that had already read an earlier command's terms and options.
-    pub fn handle_offered(&mut self, roll: &mut TargetTable, result: Result<(), E>) -> Step<E> {
-        let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.outcome.is_none());
+    pub fn handle_offered(&mut self, targets: &mut TargetTable, result: Result<(), E>) -> Step<E> {
+        let unconfirmed = targets.those_of(&self.asked, |it| it.is_done() && it.outcome.is_none());
         if unconfirmed.is_empty() || self.confirmations_left == 0 || result.is_err() {
-            roll.fail(&unconfirmed, "it does not confirm what it has done");
+            targets.fail(&unconfirmed, "it does not confirm what it has done");
             self.interruption = result.err();
             return Step::Record(std::mem::take(&mut self.asked));
         }
         self.confirmations_left -= 1;
         for peer in unconfirmed {
-            let label = roll.get(&peer).and_then(|target| target.label.clone());
-            roll.add(peer, Availability::Able, label);
+            let label = targets.get(&peer).and_then(|target| target.label.clone());
+            targets.add(peer, Availability::Able, label);
         }
         Step::Offer
     }
 
     /// The round is saved.
-    pub fn handle_recorded(&mut self, now: Instant, roll: &mut TargetTable, condition: Condition) -> Step<E> {
+    pub fn handle_recorded(&mut self, now: Instant, targets: &mut TargetTable, condition: Condition) -> Step<E> {
         match self.interruption.take() {
-            Some(error) => self.recover(roll, error, condition),
-            None => self.conclude(now, roll),
+            Some(error) => self.recover(targets, error, condition),
+            None => self.conclude(now, targets),
         }
     }
 
     /// A wait has ended. An error is the job's end, or a fault of the snapshot.
-    pub fn handle_waited(&mut self, roll: &TargetTable, result: Result<(), E>, condition: Condition) -> Step<E> {
+    pub fn handle_waited(&mut self, targets: &TargetTable, result: Result<(), E>, condition: Condition) -> Step<E> {
         match result {
             Err(error) if condition.is_over || !(self.is_relisted && condition.has_changed) => {
-                self.recover(roll, error, condition)
+                self.recover(targets, error, condition)
             }
             _ => Step::Look,
         }
@@ -209,14 +209,14 @@ impl<E> Rounds<E> {
     }
 
     /// Ends the transfer, unless further nodes may come online while it is offered.
-    fn conclude(&mut self, now: Instant, roll: &mut TargetTable) -> Step<E> {
-        for (peer, target) in roll.iter() {
+    fn conclude(&mut self, now: Instant, targets: &mut TargetTable) -> Step<E> {
+        for (peer, target) in targets.iter() {
             if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Availability::Able) {
-                self.desks.insert(*peer);
+                self.without_library.insert(*peer);
             }
         }
-        self.drop_unmeant(roll);
-        let (done, all) = (roll.count(Recipient::is_done), roll.len() + roll.unknown.len());
+        self.drop_untargeted(targets);
+        let (done, all) = (targets.count(Recipient::is_done), targets.len() + targets.unknown.len());
         if self.is_offered(now) && !(done == all && self.audience.is_closed()) {
             return Step::Wait(LOOK_INTERVAL);
         }
@@ -225,8 +225,8 @@ impl<E> Rounds<E> {
 
     /// Restarts the transfer if `error` is about a file. A source that is kept on offer is listed again once. A file that
     /// changes even then is being written, and is left out.
-    fn recover(&mut self, roll: &TargetTable, error: E, condition: Condition) -> Step<E> {
-        let done = roll.count(Recipient::is_done);
+    fn recover(&mut self, targets: &TargetTable, error: E, condition: Condition) -> Step<E> {
+        let done = targets.count(Recipient::is_done);
         if done > self.done {
             (self.repacks, self.done) = (0, done);
         }
@@ -243,8 +243,8 @@ impl<E> Rounds<E> {
     }
 
     /// Drops the absent targets that are no longer targeted: a new node has their label, or they have no library.
-    fn drop_unmeant(&mut self, roll: &mut TargetTable) {
-        for peer in &self.desks {
+    fn drop_untargeted(&mut self, targets: &mut TargetTable) {
+        for peer in &self.without_library {
             if let Some((names, availability)) = self.known.get_mut(peer) {
                 names.lacks_library = true;
                 if *availability == Availability::Able {
@@ -252,8 +252,9 @@ impl<E> Rounds<E> {
                 }
             }
         }
-        let meant: BTreeSet<PeerId> = self.audience.select(&self.known).map(|(peer, ..)| peer).collect();
-        roll.recipients
-            .retain(|peer, target| !target.is_absent() || meant.contains(peer) || !self.known.contains_key(peer));
+        let targeted: BTreeSet<PeerId> = self.audience.select(&self.known).map(|(peer, ..)| peer).collect();
+        targets
+            .recipients
+            .retain(|peer, target| !target.is_absent() || targeted.contains(peer) || !self.known.contains_key(peer));
     }
 }

@@ -24,7 +24,7 @@ impl Subject {
     pub fn title(&self) -> Title {
         match self {
             Self::Package(title) => title.clone(),
-            Self::Transfer(heading) => heading.title(),
+            Self::Transfer(transfer) => transfer.title(),
         }
     }
 }
@@ -74,7 +74,7 @@ mod tests {
             [("1-dry-run", None), ("sent-by-a", Some(false)), ("sent-by-a-dry-run", Some(true))]
         {
             let subject = Subject::of_title("game", version);
-            assert_eq!(subject.transfer().map(|heading| heading.is_dry_run), is_dry_run);
+            assert_eq!(subject.transfer().map(|transfer| transfer.is_dry_run), is_dry_run);
             assert_eq!(subject.title().version, version);
         }
     }

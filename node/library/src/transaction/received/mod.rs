@@ -41,7 +41,7 @@ pub use self::{
     effects::Effects,
     old_copies::old_name,
     parts::Inner,
-    plan::{Gains, Update},
+    plan::{FreedSpace, Update},
     survey::{Survey, Unfetched},
     tree::FolderLocation,
 };

@@ -45,7 +45,7 @@ pub struct Update {
 
 /// The disk space that an update frees, in bytes.
 #[derive(Debug, Default)]
-pub struct Gains {
+pub struct FreedSpace {
     /// By its removals.
     pub removed: u64,
     /// By putting each file in the place of another, by its index in the manifest.
@@ -181,9 +181,9 @@ impl Update {
 
     /// The space that the update frees in advance. Pinned files free none, nor do `unfetched` files that have only moved.
     #[must_use]
-    pub fn gains(&self, unfetched: &Unfetched) -> Gains {
+    pub fn gains(&self, unfetched: &Unfetched) -> FreedSpace {
         let needed = unfetched.places();
-        let mut gains = Gains::default();
+        let mut gains = FreedSpace::default();
         for (path, bytes) in &self.freed {
             if needed.contains(self.received.location.place(path).as_str()) || self.steps.pinned.contains(path) {
                 continue;

@@ -45,7 +45,7 @@ impl<S: Store> Planner<'_, S> {
                 }
             } else if attributes.removal() == Removal::Never {
                 self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
-                // A file in the way of a put is reported as an old copy instead. Otherwise instalments would count
+                // A file in the way of a put is reported as an old copy instead. Otherwise batches would count
                 // differently from one update.
                 if !is_folder && self.tree.displacer(path).is_none() {
                     self.steps.kept += 1;

@@ -3,10 +3,12 @@
 use fastrand::Rng;
 
 use crate::{
+    batches::SpaceNeed,
     changes::Changes,
-    instalments::Need,
     transaction::received::{Effects, Unfetched},
-    transfer::reception::{ATTEMPTS_MAX, Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
+    transfer::receiver_state::{
+        ATTEMPTS_MAX, AfterAttempt, BeforePlan, DiskSpace, PausedDownload, ReceiverState, SpaceDemand, Work,
+    },
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,11 +37,11 @@ impl Disk {
         Self { files, lost: rng.bool().then_some(rng.u64(..15)), free: rng.u64(..30) }
     }
 
-    fn needs(&self, unfetched: &Unfetched) -> Vec<Need> {
+    fn needs(&self, unfetched: &Unfetched) -> Vec<SpaceNeed> {
         let mut needs = Vec::new();
         for (file, it) in self.files.iter().enumerate() {
             if !unfetched.found.contains_key(&file) && !unfetched.deferred.contains(&file) {
-                needs.push(Need { file, bytes: it.new_bytes, frees: it.old_bytes });
+                needs.push(SpaceNeed { file, bytes: it.new_bytes, frees: it.old_bytes });
             }
         }
         needs
@@ -52,21 +54,22 @@ fn reception_ends_never_overfills_the_disk_and_changes_nothing_if_it_cannot_fit(
         let mut rng = Rng::with_seed(seed);
         let mut disk = Disk::draw(&mut rng);
         let (before, margin) = (disk.clone(), rng.u64(..4));
-        let mut reception = Reception::default();
+        let mut reception = ReceiverState::default();
         let (mut overtaken, mut changed, mut attempts) = (0, 0, 0);
         loop {
             attempts += 1;
             assert!(attempts < 200, "seed {seed}: it does not end");
             if rng.u8(..10) == 0 {
-                (reception, overtaken, changed) = (Reception::default(), 0, 0);
+                (reception, overtaken, changed) = (ReceiverState::default(), 0, 0);
             }
-            assert!(changed == 0 || reception.open(Unfinished::Nowhere) == Opening::Plan, "seed {seed}");
+            assert!(changed == 0 || reception.open(PausedDownload::Nowhere) == BeforePlan::Plan, "seed {seed}");
             let at_hand = disk.files.iter().enumerate().filter(|(_, it)| it.is_new);
             let mut unfetched =
                 Unfetched { found: at_hand.map(|(file, _)| (file, String::new())).collect(), ..Unfetched::default() };
             let whole = disk.files.iter().map(|it| it.new_bytes).sum();
-            let room = Room { free: disk.free, margin, whole, slack: 0, is_resumed: false };
-            let work = reception.plan(&mut unfetched, room, |it| Demand { needs: disk.needs(it), removed: disk.lost });
+            let room = DiskSpace { free: disk.free, margin, whole, slack: 0, is_resumed: false };
+            let work =
+                reception.plan(&mut unfetched, room, |it| SpaceDemand { needs: disk.needs(it), removed: disk.lost });
             if let Work::NoRoom(..) = work {
                 // A file that was not replaced has not freed its room.
                 assert!(disk == before || disk.files.iter().any(|it| !it.is_writable), "seed {seed}: {disk:?}");
@@ -74,7 +77,7 @@ fn reception_ends_never_overfills_the_disk_and_changes_nothing_if_it_cannot_fit(
             }
             overtaken = if rng.u8(..4) == 0 { overtaken + 1 } else { 0 };
             let sequel = if overtaken > 0 {
-                reception.handle_overtaken()
+                reception.handle_conflict()
             } else if work == Work::ClearAway {
                 disk.free += disk.lost.take().expect("there is something to remove");
                 reception.handle_cleared(Changes::default())
@@ -92,12 +95,12 @@ fn reception_ends_never_overfills_the_disk_and_changes_nothing_if_it_cannot_fit(
                 changed += effects.changes.changed;
                 reception.handle_committed(&unfetched, 0..disk.files.len(), effects)
             };
-            assert_eq!(sequel == Sequel::GiveUp, overtaken == ATTEMPTS_MAX, "seed {seed}");
-            if sequel == Sequel::Done {
+            assert_eq!(sequel == AfterAttempt::GiveUp, overtaken == ATTEMPTS_MAX, "seed {seed}");
+            if sequel == AfterAttempt::Done {
                 assert!(disk.files.iter().all(|it| it.is_new || !it.is_writable), "seed {seed}: {disk:?}");
                 assert_eq!(reception.take_effects().changes.changed, changed, "seed {seed}");
             }
-            if sequel != Sequel::Again {
+            if sequel != AfterAttempt::Again {
                 break;
             }
         }

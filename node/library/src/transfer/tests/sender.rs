@@ -13,8 +13,8 @@ use crate::{
     transfer::{
         audience::{Audience, Availability, Names},
         recipient::{NO_LIBRARY, Outcome, Recipient},
-        roll::{LOST_AFTER, Signal, TargetTable},
         rounds::{CONFIRMATIONS_MAX, Condition, Ending, Rounds, Step},
+        target_table::{LOST_AFTER, Signal, TargetTable},
     },
     wire::PushState,
 };
@@ -91,7 +91,7 @@ impl World {
         if self.has_changed { Err("changed") } else { Ok(()) }
     }
 
-    fn run(&mut self, roll: &mut TargetTable, mut rounds: Rounds<&'static str>, seed: u64) -> Ending<&'static str> {
+    fn run(&mut self, targets: &mut TargetTable, mut rounds: Rounds<&'static str>, seed: u64) -> Ending<&'static str> {
         let mut step = Step::Look;
         for _ in 0..10_000 {
             step = match step {
@@ -104,24 +104,24 @@ impl World {
                         };
                         (*peer, (Names { label: Some(machine.label.clone()), ..Names::default() }, availability))
                     });
-                    rounds.handle_known(roll, known.collect(), self.condition())
+                    rounds.handle_known(targets, known.collect(), self.condition())
                 }
                 Step::Relist if self.unmounted_s.contains(&self.second()) => {
-                    rounds.handle_unlisted(self.now, roll, "unmounted")
+                    rounds.handle_unlisted(self.now, targets, "unmounted")
                 }
                 Step::Relist | Step::Repack => {
                     self.has_changed = false;
-                    rounds.handle_packed(roll)
+                    rounds.handle_packed(targets)
                 }
-                Step::Check => rounds.handle_checked(self.now, roll),
+                Step::Check => rounds.handle_checked(self.now, targets),
                 Step::Offer => {
-                    let result = self.round(roll, seed);
-                    rounds.handle_offered(roll, result)
+                    let result = self.round(targets, seed);
+                    rounds.handle_offered(targets, result)
                 }
-                Step::Record(_) => rounds.handle_recorded(self.now, roll, self.condition()),
+                Step::Record(_) => rounds.handle_recorded(self.now, targets, self.condition()),
                 Step::Wait(time) | Step::Stall(time, _) => {
                     self.now += time;
-                    rounds.handle_waited(roll, self.check(), self.condition())
+                    rounds.handle_waited(targets, self.check(), self.condition())
                 }
                 Step::End(ending) => return ending,
             };
@@ -129,15 +129,15 @@ impl World {
         panic!("seed {seed}: it does not end");
     }
 
-    fn round(&mut self, roll: &mut TargetTable, seed: u64) -> Result<(), &'static str> {
+    fn round(&mut self, targets: &mut TargetTable, seed: u64) -> Result<(), &'static str> {
         let begun = self.now;
-        roll.begin_round(begun);
-        let mut attached: BTreeSet<PeerId> = roll.pending().collect();
+        targets.begin_round(begun);
+        let mut attached: BTreeSet<PeerId> = targets.pending().collect();
         for peer in &attached {
             let machine = &self.machines[peer];
             assert!(machine.label.starts_with("pc"), "seed {seed}: {machine:?} is not meant");
             assert!(!machine.has_it, "seed {seed}: a second offer would undo the work at {machine:?}");
-            roll.handle_attached(*peer);
+            targets.handle_attached(*peer);
         }
         let result = loop {
             self.now += Duration::from_secs(1);
@@ -148,26 +148,26 @@ impl World {
             if let Err(error) = self.check() {
                 break Err(error);
             }
-            for peer in roll.pending().collect::<Vec<_>>() {
-                self.hear(roll, peer);
+            for peer in targets.pending().collect::<Vec<_>>() {
+                self.hear(targets, peer);
             }
-            let lost = roll.handle_timeout(self.now);
+            let lost = targets.handle_timeout(self.now);
             assert!(lost.is_empty() || self.now - begun > LOST_AFTER, "seed {seed}: given up early");
-            if roll.decide().is_some() {
+            if targets.decide().is_some() {
                 break Ok(());
             }
         };
-        let mut fetching: BTreeSet<PeerId> = roll.pending().collect();
-        let answered = roll.end_round(result.is_err());
-        for peer in roll.those_of(&answered, Recipient::is_done) {
+        let mut fetching: BTreeSet<PeerId> = targets.pending().collect();
+        let answered = targets.end_round(result.is_err());
+        for peer in targets.those_of(&answered, Recipient::is_done) {
             let machine = self.machines.get_mut(&peer).expect("it was offered");
             machine.has_it = machine.unconfirmed == 0;
             machine.unconfirmed = machine.unconfirmed.saturating_sub(1);
             if machine.has_it {
-                roll.get_mut(&peer).expect("it is a target").outcome = Some(Outcome::default());
+                targets.get_mut(&peer).expect("it is a target").outcome = Some(Outcome::default());
             }
         }
-        while let Some((peer, signal)) = roll.poll_signal() {
+        while let Some((peer, signal)) = targets.poll_signal() {
             match signal {
                 Signal::Install => panic!("seed {seed}: a sending is not installed"),
                 Signal::Withdraw => fetching.remove(&peer),
@@ -178,20 +178,20 @@ impl World {
         result
     }
 
-    fn hear(&mut self, roll: &mut TargetTable, peer: PeerId) {
+    fn hear(&mut self, targets: &mut TargetTable, peer: PeerId) {
         let machine = &self.machines[&peer];
         if machine.off_s.contains(&self.second()) {
-            return roll.handle_down(self.now, peer);
+            return targets.handle_down(self.now, peer);
         }
-        let said = match machine.manner {
+        let state = match machine.manner {
             _ if self.second() < FAULTS_S && self.rng.u8(..4) > 0 => PushState::Fetching,
             Manner::Takes => PushState::Done,
             Manner::Refuses => PushState::Refused("no".to_owned()),
             Manner::Desk => PushState::Refused(NO_LIBRARY.to_owned()),
             Manner::Fails => PushState::Failed("full".to_owned()),
-            Manner::Lies => return roll.handle_misbehaved(peer, "lies".to_owned()),
+            Manner::Lies => return targets.handle_misbehaved(peer, "lies".to_owned()),
         };
-        roll.handle_state(peer, said);
+        targets.handle_state(peer, state);
     }
 }
 
@@ -211,16 +211,20 @@ fn transfer_ends_tells_the_truth_and_an_offer_outlasts_every_passing_fault() {
             it.label.starts_with("pc") && it.manner == Manner::Takes && it.unconfirmed <= CONFIRMATIONS_MAX
         });
         let willing: Vec<PeerId> = willing.map(|(peer, _)| *peer).collect();
-        let mut roll = TargetTable::new(None);
-        let ending = world.run(&mut roll, Rounds::new(Audience::new(&["pc*".to_owned()]), until, is_offered), seed);
+        let mut targets = TargetTable::new(None);
+        let ending = world.run(&mut targets, Rounds::new(Audience::new(&["pc*".to_owned()]), until, is_offered), seed);
 
-        let meant = world.machines.values().filter(|it| it.label.starts_with("pc")).count();
+        let targeted = world.machines.values().filter(|it| it.label.starts_with("pc")).count();
         let have = world.machines.values().filter(|it| it.has_it).count();
-        assert_eq!(roll.count(Recipient::is_done), have, "seed {seed}");
+        assert_eq!(targets.count(Recipient::is_done), have, "seed {seed}");
         if world.condition().is_over && matches!(ending, Ending::Failed(_)) {
             continue;
         }
-        assert_eq!(ending, if have == meant { Ending::Complete } else { Ending::Lacking(have, meant) }, "seed {seed}");
+        assert_eq!(
+            ending,
+            if have == targeted { Ending::Complete } else { Ending::Lacking(have, targeted) },
+            "seed {seed}"
+        );
         for machine in willing.iter().map(|peer| &world.machines[peer]) {
             assert!(machine.has_it || !(is_offered || machine.off_s.is_empty()), "seed {seed}: {machine:?} lacks it");
         }
@@ -235,22 +239,22 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
         let needed = (usize::from(all) * usize::from(percent)).div_ceil(100);
         let mut peers: Vec<PeerId> = (0..all).map(|number| PeerId::from_key_bytes([number; 32])).collect();
         rng.shuffle(&mut peers);
-        let mut roll = TargetTable::new(Some(percent));
+        let mut targets = TargetTable::new(Some(percent));
         for peer in &peers {
-            roll.add(*peer, Availability::Able, None);
+            targets.add(*peer, Availability::Able, None);
         }
         let (mut ready, mut installed, mut result) = (0, 0, None);
         for peer in peers {
             let is_ready = rng.u8(..4) > 0;
             ready += usize::from(is_ready);
-            roll.handle_state(peer, if is_ready { PushState::Ready } else { PushState::Failed("full".to_owned()) });
-            roll.decide();
-            while let Some((peer, signal)) = roll.poll_signal() {
+            targets.handle_state(peer, if is_ready { PushState::Ready } else { PushState::Failed("full".to_owned()) });
+            targets.decide();
+            while let Some((peer, signal)) = targets.poll_signal() {
                 assert!(signal == Signal::Install && ready >= needed, "seed {seed}");
-                roll.handle_state(peer, PushState::Done);
+                targets.handle_state(peer, PushState::Done);
                 installed += 1;
             }
-            result = roll.decide();
+            result = targets.decide();
         }
         let expected = if ready >= needed { (ready, Some(true)) } else { (0, Some(false)) };
         assert_eq!((installed, result.map(|it| it.is_ok())), expected, "seed {seed}");
@@ -259,20 +263,20 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
 
 #[test]
 fn a_thousand_targets_are_served_in_waves_and_none_is_lost_while_it_waits() {
-    let (mut roll, mut now) = (TargetTable::new(None), Instant::now());
+    let (mut targets, mut now) = (TargetTable::new(None), Instant::now());
     for number in 0..1000_u32 {
-        roll.add(PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes()), Availability::Able, None);
+        targets.add(PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes()), Availability::Able, None);
     }
     let mut waves = Vec::new();
-    while roll.pending().next().is_some() {
-        let wave = roll.begin_round(now);
-        wave.iter().for_each(|peer| roll.handle_state(*peer, PushState::Fetching));
+    while targets.pending().next().is_some() {
+        let wave = targets.begin_round(now);
+        wave.iter().for_each(|peer| targets.handle_state(*peer, PushState::Fetching));
         now += 2 * LOST_AFTER;
-        assert!(roll.handle_timeout(now).is_empty() && roll.decide().is_none());
-        wave.iter().for_each(|peer| roll.handle_state(*peer, PushState::Done));
-        assert_eq!(roll.decide(), Some(Ok(())));
-        roll.end_round(false);
+        assert!(targets.handle_timeout(now).is_empty() && targets.decide().is_none());
+        wave.iter().for_each(|peer| targets.handle_state(*peer, PushState::Done));
+        assert_eq!(targets.decide(), Some(Ok(())));
+        targets.end_round(false);
         waves.push(wave.len());
     }
-    assert_eq!((waves, roll.count(Recipient::is_done)), (vec![256, 256, 256, 232], 1000));
+    assert_eq!((waves, targets.count(Recipient::is_done)), (vec![256, 256, 256, 232], 1000));
 }

@@ -7,7 +7,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
-    Applied, Changes, Effects, Made, Outcome, Sequel, Survey, TransferOptions, Unfetched, Update,
+    AfterAttempt, Applied, Changes, Effects, Made, Outcome, Survey, TransferOptions, Unfetched, Update,
     transaction::TransactionError,
 };
 use banyan_system::{lock, logging};
@@ -38,7 +38,7 @@ pub(super) const WHAT_MAKES_WAY: &str = "what was changed there, or in the way,"
 enum Committed {
     All(Destination),
     /// Only an instalment was committed, or nothing if the received folder has changed during the download.
-    Less(Sequel),
+    Less(AfterAttempt),
 }
 
 /// Plans the update of the received folder at `to`. `None` if a file that the download has left out has changed. Blocks.
@@ -144,7 +144,7 @@ impl Receiver {
         (incoming, planned): (Incoming, Destination),
         unfetched: Unfetched,
         progress: &SharedProgress,
-    ) -> Result<Sequel, LibraryError> {
+    ) -> Result<AfterAttempt, LibraryError> {
         let _folder_lock = self.lock_folder_for(job, (&planned.root, &planned.location.top)).await?;
         let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
@@ -158,7 +158,7 @@ impl Receiver {
                 let changes = root.library.clear_away(update, &unfetched)?;
                 return Ok(progress.reception.handle_cleared(changes));
             }
-            Ok(progress.reception.handle_overtaken())
+            Ok(progress.reception.handle_conflict())
         };
         root.operate(&self.cx, clear).await
     }
@@ -170,7 +170,7 @@ impl Receiver {
         (incoming, planned): (Incoming, Destination),
         fetched: Fetched,
         progress: &SharedProgress,
-    ) -> Result<Sequel, LibraryError> {
+    ) -> Result<AfterAttempt, LibraryError> {
         let folder_lock = self.lock_folder_for(job, (&planned.root, &planned.location.top)).await?;
         job.set_running(Phase::Committing);
         let (receiver, running, known, so_far) =
@@ -185,7 +185,7 @@ impl Receiver {
         let effects = lock(progress).reception.take_effects();
         let Changes { added, changed, removed, .. } = effects.changes;
         job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
-        self.conclude(job, (&incoming, &to), effects, folder_lock).await.map(|()| Sequel::Done)
+        self.conclude(job, (&incoming, &to), effects, folder_lock).await.map(|()| AfterAttempt::Done)
     }
 
     /// The part of [`Self::commit`] during which nothing else changes the root. Blocks.
@@ -200,14 +200,14 @@ impl Receiver {
             download.set_attributes(incoming.attributes())?;
         }
         let Some(to) = planned.chosen_again(&self.packages.writable_roots()?, &incoming)? else {
-            return Ok(Committed::Less(progress.reception.handle_overtaken()));
+            return Ok(Committed::Less(progress.reception.handle_conflict()));
         };
         to.check_users_folder(&incoming, &unfetched)?;
         let made = download.seal()?;
 
         let incoming = self.without_hidden_copies(incoming, &to);
         let Some(update) = plan(&incoming, &to, made, (&mut progress.survey, Some(&unfetched)), job)? else {
-            return Ok(Committed::Less(progress.reception.handle_overtaken()));
+            return Ok(Committed::Less(progress.reception.handle_conflict()));
         };
         if !job.keep_going() {
             return Err(LibraryError::Cancelled);
@@ -221,7 +221,7 @@ impl Receiver {
         }
         to.root.forget_received_in(update.record(), update.overlaps())?;
         let applied = match download.commit_update(update) {
-            Err(TransactionError::Incomplete(_)) => return Ok(Committed::Less(progress.reception.handle_overtaken())),
+            Err(TransactionError::Incomplete(_)) => return Ok(Committed::Less(progress.reception.handle_conflict())),
             applied => applied?,
         };
         let effects = record(&to.root, applied, unfetched.deferred.is_empty());
@@ -230,7 +230,7 @@ impl Receiver {
         }
         let files = (0..incoming.receipt.manifest.files().len()).filter(|file| incoming.is_from_source(*file));
         Ok(match progress.reception.handle_committed(&unfetched, files, effects) {
-            Sequel::Done => Committed::All(to),
+            AfterAttempt::Done => Committed::All(to),
             sequel => Committed::Less(sequel),
         })
     }

@@ -1,5 +1,5 @@
 //! The job that receives a *transfer* (what `banyan send` sends): chooses its place, fetches the files that are missing
-//! there, and commits the update. The state machine [`Reception`](banyan_library::Reception) decides on the order.
+//! there, and commits the update. The state machine [`ReceiverState`](banyan_library::ReceiverState) decides on the order.
 //!
 //! The place and the record of what was sent to it are a *received folder*. A *standing* transfer also holds for nodes that
 //! come later, and carries a signed record that says so.
@@ -21,7 +21,8 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    LINK_LIST, Made, Opening, ReceivedFolder, Sender, Sequel, TransferOptions, Unfetched, Unfinished, Work,
+    AfterAttempt, BeforePlan, LINK_LIST, Made, PausedDownload, ReceivedFolder, Sender, TransferOptions, Unfetched,
+    Work,
     attributes::Attributes,
     author::Author,
     piece::{PIECE_BYTES, Piece},
@@ -142,9 +143,9 @@ impl Receiver {
         let progress = SharedProgress::default();
         loop {
             match self.try_receive(job, &progress).await {
-                Ok(Sequel::Done) => return Ok(()),
-                Ok(Sequel::Again) => {}
-                Ok(Sequel::GiveUp) => break,
+                Ok(AfterAttempt::Done) => return Ok(()),
+                Ok(AfterAttempt::Again) => {}
+                Ok(AfterAttempt::GiveUp) => break,
                 Err(error) => return self.clear_up(job, error).await,
             }
         }
@@ -171,7 +172,11 @@ impl Receiver {
         Err(error)
     }
 
-    async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Sequel, LibraryError> {
+    async fn try_receive(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        progress: &SharedProgress,
+    ) -> Result<AfterAttempt, LibraryError> {
         let roots = self.packages.writable_roots()?;
         let paused = self.packages.paused_download(job, roots.clone()).await?;
         let (mut incoming, bad_sources) = self.fetch_details(job, paused.as_ref()).await?;
@@ -190,20 +195,23 @@ impl Receiver {
         self.note_replaced(&mut incoming, &to);
         if is_dry_run {
             let (receiver, job) = (Arc::clone(self), Arc::clone(job));
-            return self.cx.blocking(move || receiver.dry_run(&job, incoming, &to)).await.map(|()| Sequel::Done);
+            return self.cx.blocking(move || receiver.dry_run(&job, incoming, &to)).await.map(|()| AfterAttempt::Done);
         }
         let download = match &paused {
-            None => Unfinished::Nowhere,
-            Some(paused) if Arc::ptr_eq(&paused.root, &to.root) => Unfinished::Here,
-            Some(_) => Unfinished::Elsewhere,
+            None => PausedDownload::Nowhere,
+            Some(paused) if Arc::ptr_eq(&paused.root, &to.root) => PausedDownload::Here,
+            Some(_) => PausedDownload::Elsewhere,
         };
         let opening = lock(progress).reception.open(download);
         match (opening, paused) {
-            (Opening::Abandon, Some(paused)) => self.abandon(&paused.root, paused.folder).await?,
-            (Opening::TouchUp, _) if self.commit_shallow(job, &incoming, &to).await? => return Ok(Sequel::Done),
+            (BeforePlan::Abandon, Some(paused)) => self.abandon(&paused.root, paused.folder).await?,
+            (BeforePlan::TouchUp, _) if self.commit_shallow(job, &incoming, &to).await? => {
+                return Ok(AfterAttempt::Done);
+            }
             _ => {}
         }
-        let (work, unfetched) = self.next_step(job, (&incoming, &to), progress, download == Unfinished::Here).await?;
+        let (work, unfetched) =
+            self.next_step(job, (&incoming, &to), progress, download == PausedDownload::Here).await?;
         if work == Work::ClearAway {
             return self.clear_away(job, (incoming, to), unfetched, progress).await;
         }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use banyan_library::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
+use banyan_library::{DiskSpace, FreedSpace, ReceiverState, SpaceDemand, SpaceNeed, Survey, Unfetched, Update, Work};
 use banyan_system::platform::files::{free_bytes, identity};
 
 use super::{Incoming, commit::plan, destination::Destination};
@@ -21,7 +21,7 @@ const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pub(super) survey: Survey,
-    pub(super) reception: Reception,
+    pub(super) reception: ReceiverState,
     /// The space that each file takes, as far as it has been computed.
     needed_bytes: BTreeMap<usize, u64>,
 }
@@ -61,7 +61,7 @@ impl Progress {
         // The sender knows of the holes that are smaller than a piece too.
         let whole_bytes = incoming.attributes().stored_bytes.unwrap_or(u64::MAX).min(manifest.bytes());
         let slack = BLOCK_BYTES * files;
-        let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: space_check.is_resumed };
+        let room = DiskSpace { free, margin, whole: whole_bytes, slack, is_resumed: space_check.is_resumed };
         // Pointer files (such as `refs/main`, which only names a folder) are tiny, and always come with the last instalment.
         let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
@@ -88,8 +88,8 @@ fn demand(
     unfetched: &Unfetched,
     update: Option<&Update>,
     needed_bytes: &mut BTreeMap<usize, u64>,
-) -> Demand {
-    let Gains { removed, replaced } = update.map(|it| it.gains(unfetched)).unwrap_or_default();
+) -> SpaceDemand {
+    let FreedSpace { removed, replaced } = update.map(|it| it.gains(unfetched)).unwrap_or_default();
     let manifest = &incoming.receipt.manifest;
     let mut needs = Vec::new();
     for file in (0..manifest.files().len()).filter(|file| incoming.is_from_source(*file)) {
@@ -98,9 +98,9 @@ fn demand(
         }
         let bytes = *needed_bytes.entry(file).or_insert_with(|| room::written_bytes(manifest, file));
         let frees = replaced.get(&file).copied().unwrap_or(0);
-        needs.push(Need { file, bytes: bytes.next_multiple_of(BLOCK_BYTES), frees });
+        needs.push(SpaceNeed { file, bytes: bytes.next_multiple_of(BLOCK_BYTES), frees });
     }
-    Demand { needs, removed: update.is_some_and(Update::removes).then_some(removed) }
+    SpaceDemand { needs, removed: update.is_some_and(Update::removes).then_some(removed) }
 }
 
 /// Whether `top` in the library at `root` is on the library's own disk. Blocks.

@@ -1,4 +1,4 @@
-//! The sender's table of a push's targets (the *roll*): the state of each, and when a *round* of offers to them has ended.
+//! The sender's table of a push's targets: the state of each, and when a *round* of offers to them has ended.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -55,7 +55,7 @@ impl Deref for TargetTable {
 }
 
 impl TargetTable {
-    /// An empty roll. With `activate_when`, the targets install the package once this percentage of them has it.
+    /// An empty table. With `activate_when`, the targets install the package once this percentage of them has it.
     pub fn new(activate_when: Option<u8>) -> Self {
         Self { activate_when, ..Self::default() }
     }
@@ -135,12 +135,12 @@ impl TargetTable {
     }
 
     /// `peer` has reported the state `said`.
-    pub fn handle_state(&mut self, peer: PeerId, said: PushState) {
+    pub fn handle_state(&mut self, peer: PeerId, state: PushState) {
         let Some(target) = self.recipients.get_mut(&peer) else { return };
-        if said == PushState::Ready && self.is_barrier_open {
+        if state == PushState::Ready && self.is_barrier_open {
             self.signals.push_back((peer, Signal::Install));
         }
-        (target.state, target.away_since) = (State::Reported(said), None);
+        (target.state, target.away_since) = (State::Reported(state), None);
     }
 
     /// The stream to `peer` has ended.

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
+    batches::{SpaceNeed, deferred},
     changes::Changes,
-    instalments::{Need, deferred},
     transaction::received::{Effects, Unfetched},
 };
 
@@ -15,19 +15,19 @@ pub(super) const ATTEMPTS_MAX: usize = 3;
 /// Decides what a receiver does next. An attempt is [`open`](Self::open), [`plan`](Self::plan), and the `handle_*` method
 /// for its end. Nothing of this is saved: after a restart the received folder shows what is done.
 #[derive(Debug, Default)]
-pub struct Reception {
+pub struct ReceiverState {
     /// The number of consecutive attempts during which the received folder has changed.
-    overtaken: usize,
+    conflicts: usize,
     /// Whether the removals were carried out in advance, to free space.
     has_cleared: bool,
-    /// The files that an instalment has already covered, by index. One that has failed is not tried again.
+    /// The files that a batch has already covered, by index. One that has failed is not tried again.
     tried: BTreeSet<usize>,
     effects: Effects,
 }
 
 /// Where an unfinished download of the transfer lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unfinished {
+pub enum PausedDownload {
     /// There is none.
     Nowhere,
     /// In the library to which the transfer goes.
@@ -38,7 +38,7 @@ pub enum Unfinished {
 
 /// What comes before the plan of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Opening {
+pub enum BeforePlan {
     /// Nothing.
     Plan,
     /// Delete the unfinished download.
@@ -49,7 +49,7 @@ pub enum Opening {
 
 /// The disk space that a transfer needs and has, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Room {
+pub struct DiskSpace {
     /// The free space, including what an unfinished download would reuse or free.
     pub free: u64,
     /// What the records of an update take.
@@ -64,9 +64,9 @@ pub struct Room {
 
 /// The disk space that an update takes and frees.
 #[derive(Debug)]
-pub struct Demand {
+pub struct SpaceDemand {
     /// Each file that is to be fetched.
-    pub needs: Vec<Need>,
+    pub needs: Vec<SpaceNeed>,
     /// The bytes that its removals free; `None` if it has none.
     pub removed: Option<u64>,
 }
@@ -84,7 +84,7 @@ pub enum Work {
 
 /// What follows an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sequel {
+pub enum AfterAttempt {
     /// Nothing: the transfer is in place.
     Done,
     /// Another attempt.
@@ -93,39 +93,44 @@ pub enum Sequel {
     GiveUp,
 }
 
-impl Reception {
+impl ReceiverState {
     /// Whether the transfer has changed the received folder already.
     pub fn has_begun(&self) -> bool {
         self.has_cleared || !self.tried.is_empty()
     }
 
     /// Begins an attempt.
-    pub fn open(&self, download: Unfinished) -> Opening {
+    pub fn open(&self, download: PausedDownload) -> BeforePlan {
         match download {
-            Unfinished::Elsewhere => Opening::Abandon,
-            Unfinished::Nowhere if !self.has_begun() => Opening::TouchUp,
-            Unfinished::Nowhere | Unfinished::Here => Opening::Plan,
+            PausedDownload::Elsewhere => BeforePlan::Abandon,
+            PausedDownload::Nowhere if !self.has_begun() => BeforePlan::TouchUp,
+            PausedDownload::Nowhere | PausedDownload::Here => BeforePlan::Plan,
         }
     }
 
     /// Chooses the work of the attempt, and the files that it defers. `unfetched` has the files that are here already.
     /// `demand` is costly, and is called only if space may be short.
-    pub fn plan(&self, unfetched: &mut Unfetched, room: Room, demand: impl FnOnce(&Unfetched) -> Demand) -> Work {
+    pub fn plan(
+        &self,
+        unfetched: &mut Unfetched,
+        space: DiskSpace,
+        demand: impl FnOnce(&Unfetched) -> SpaceDemand,
+    ) -> Work {
         unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains_key(file)).collect();
-        if room.whole + room.slack + room.margin <= room.free {
+        if space.whole + space.slack + space.margin <= space.free {
             return Work::Fetch;
         }
-        let Demand { needs, removed } = demand(unfetched);
+        let SpaceDemand { needs, removed } = demand(unfetched);
         let needed: u64 = needs.iter().map(|need| need.bytes).sum();
-        if needed + room.margin <= room.free {
+        if needed + space.margin <= space.free {
             return Work::Fetch;
         }
         let removed = if self.has_cleared { None } else { removed };
-        let free = room.free + removed.unwrap_or(0);
-        match deferred(needs, free, room.margin) {
+        let free = space.free + removed.unwrap_or(0);
+        match deferred(needs, free, space.margin) {
             Some(_) if removed.is_some() => return Work::ClearAway,
             Some(later) => unfetched.deferred.extend(later),
-            None if room.whole <= room.free || room.is_resumed => {}
+            None if space.whole <= space.free || space.is_resumed => {}
             None => return Work::NoRoom(needed, free),
         }
         Work::Fetch
@@ -137,10 +142,10 @@ impl Reception {
     }
 
     /// The removals were carried out in advance, with these `changes`.
-    pub fn handle_cleared(&mut self, changes: Changes) -> Sequel {
+    pub fn handle_cleared(&mut self, changes: Changes) -> AfterAttempt {
         self.effects.add(Effects { changes, ..Effects::default() });
-        (self.has_cleared, self.overtaken) = (true, 0);
-        Sequel::Again
+        (self.has_cleared, self.conflicts) = (true, 0);
+        AfterAttempt::Again
     }
 
     /// A download is committed, with these `effects`. It had the source's `files` but the `unfetched` ones.
@@ -149,21 +154,21 @@ impl Reception {
         unfetched: &Unfetched,
         files: impl Iterator<Item = usize>,
         effects: Effects,
-    ) -> Sequel {
+    ) -> AfterAttempt {
         self.effects.add(effects);
         if self.is_last(unfetched) {
-            return Sequel::Done;
+            return AfterAttempt::Done;
         }
-        // Each instalment covers files that no earlier one has, so the loop ends.
+        // Each batch covers files that no earlier one has, so the loop ends.
         self.tried.extend(files.filter(|it| !unfetched.deferred.contains(it) && !unfetched.found.contains_key(it)));
-        self.overtaken = 0;
-        Sequel::Again
+        self.conflicts = 0;
+        AfterAttempt::Again
     }
 
     /// The received folder has changed since the plan, and the attempt has done nothing.
-    pub const fn handle_overtaken(&mut self) -> Sequel {
-        self.overtaken += 1;
-        if self.overtaken < ATTEMPTS_MAX { Sequel::Again } else { Sequel::GiveUp }
+    pub const fn handle_conflict(&mut self) -> AfterAttempt {
+        self.conflicts += 1;
+        if self.conflicts < ATTEMPTS_MAX { AfterAttempt::Again } else { AfterAttempt::GiveUp }
     }
 
     /// Takes what all attempts have done.
