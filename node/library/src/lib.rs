@@ -32,9 +32,9 @@ pub mod piece;
 pub mod push;
 mod records;
 mod repositories;
+mod rolling_checksum;
 pub mod scan;
 pub mod serve;
-mod shift;
 pub mod store;
 mod target;
 pub mod transaction;
@@ -46,7 +46,7 @@ pub use batches::SpaceNeed;
 pub use changes::{Change, Changes, Removal, Terms};
 pub use download::ring::FOLLOWED;
 pub use download::seeders::{CongestedSeeders, Swarm};
-pub use download::surroundings::{Position, Surroundings};
+pub use download::topology::{Position, Topology};
 pub use excludes::{Excludes, NameRules, TooManyRules};
 pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
 pub use link_paths::{Hop, resolves};
@@ -59,7 +59,7 @@ pub use records::{
     duties::{Duty, DutyState, Report, Task},
     table::{Buckets, REMEMBERED_S, TABLE_BYTES_MAX, Table},
 };
-pub use shift::{ANCHOR_BYTES, Versions, anchor, search};
+pub use rolling_checksum::{ANCHOR_BYTES, Versions, anchor, search};
 pub use store::{
     Status, checked_path,
     conformance::check as check_store,

@@ -36,7 +36,7 @@ mod site;
 mod source;
 mod start;
 mod starved;
-pub(crate) mod surroundings;
+pub(crate) mod topology;
 mod turns;
 
 #[cfg(test)]
@@ -62,7 +62,7 @@ use super::{
     piece::{PIECE_BYTES, Piece},
 };
 pub use io::{End, Fault, Input, Output, RequestId};
-pub use progress::{Progress, SourceProgress, SourceState, Why};
+pub use progress::{Bottleneck, Progress, SourceProgress, SourceState};
 
 /// Maximum number of sources of a job, including quarantined ones. Also limits the records of disconnected sources.
 pub const SOURCES_MAX: usize = 256;
@@ -345,7 +345,7 @@ impl Download {
             source.slots.remove(&(request, piece));
             source.on_piece(now);
             self.stale = true;
-            self.judge_passing_over(now, peer);
+            self.delay_after_bypass(now, peer);
             self.on_piece(now, peer, request, piece, given_up);
         }
     }

@@ -59,7 +59,7 @@ pub enum SourceState {
 
 /// The bottleneck of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Why {
+pub enum Bottleneck {
     /// The job is complete.
     #[error("it is complete")]
     Complete,
@@ -119,28 +119,28 @@ impl Download {
 
     /// The job's current bottleneck.
     #[must_use]
-    pub fn explain(&self) -> Why {
+    pub fn explain(&self) -> Bottleneck {
         let window = self.window_bytes;
         let full = self.in_flight_bytes() + u64::from(crate::piece::PIECE_BYTES) > window;
         let useful =
             || self.sources.values().filter(|source| source.fault.is_none() && self.pieces.lacks_any(&source.have));
         let all = |why| useful().all(|source| source.failing == Some(why));
         if self.complete {
-            Why::Complete
+            Bottleneck::Complete
         } else if self.paused {
-            Why::Paused
+            Bottleneck::Paused
         } else if self.pieces.arrived_bytes() > window / 2 {
-            Why::Disk
+            Bottleneck::Disk
         } else if useful().next().is_none() {
-            Why::NoSource
+            Bottleneck::NoSource
         } else if all(BackoffReason::Busy) {
-            Why::PeersBusy
+            Bottleneck::PeersBusy
         } else if all(BackoffReason::Stalled) {
-            Why::PeersStalled
+            Bottleneck::PeersStalled
         } else if full {
-            Why::Window
+            Bottleneck::Window
         } else {
-            Why::Sources
+            Bottleneck::Sources
         }
     }
 }

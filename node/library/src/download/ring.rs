@@ -3,7 +3,7 @@
 //! Each target fetches from its upstream neighbour, in the order in which that one got the pieces. So every link carries
 //! one stream in each direction, and a target's work does not depend on the number of targets.
 //!
-//! A target also follows the next few members upstream, but sees their pieces later, by [`PATIENCE`] for each member in between.
+//! A target also follows the next few members upstream, but sees their pieces later, by [`BYPASS_DELAY`] for each member in between.
 //! While its neighbour keeps up, it has those pieces by then. A neighbour that is slow, silent or gone is thus bypassed.
 //!
 //! The members come up in any order. A target that began with the first to answer would share that member's uplink with
@@ -28,7 +28,7 @@ use crate::{bitfield::PieceSet, piece::Piece};
 /// The number of the ring's members that a target follows.
 pub const FOLLOWED: usize = 3;
 /// The time that a member gets to pass a piece on, or to answer at all. A piece takes a second at 10 Mbit/s.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const BYPASS_DELAY: Duration = Duration::from_secs(3);
 /// The wait for a neighbour that has not come up ends when the next member has announced more pieces than this. It announces two
 /// before it has any, so a neighbour that has refused costs the time of two pieces, which is next to nothing on a fast link.
 const HEAD_START_PIECES: u32 = 3;
@@ -103,7 +103,7 @@ impl Ring {
     /// two targets would bypass a slow member together, and halve the rate of the member before it.
     fn delays(&self) -> impl Iterator<Item = (PeerId, Duration)> {
         let sources = self.members.iter().filter(|member| self.has_source(member));
-        let delay = |between| if between == 0 { Duration::ZERO } else { self.lateness + PATIENCE * between };
+        let delay = |between| if between == 0 { Duration::ZERO } else { self.lateness + BYPASS_DELAY * between };
         let awaited = u32::from(self.awaits_neighbour);
         sources.take(self.upstreams.len()).zip(awaited..).map(move |(peer, between)| (*peer, delay(between)))
     }
@@ -123,7 +123,7 @@ impl Ring {
     /// Whether `member` is a source, or may still become one in time.
     fn counts(&self, now: Instant, member: &PeerId) -> bool {
         self.upstreams.contains_key(member)
-            || self.awaited_since.get(member).is_none_or(|since| now < *since + PATIENCE)
+            || self.awaited_since.get(member).is_none_or(|since| now < *since + BYPASS_DELAY)
     }
 }
 
@@ -181,7 +181,7 @@ impl Download {
 
     /// Handles a whole piece from `peer`. If that piece has bypassed a neighbour which is at least half as fast, the
     /// pieces of `peer` are held back for a while.
-    pub(super) fn judge_passing_over(&mut self, now: Instant, peer: PeerId) {
+    pub(super) fn delay_after_bypass(&mut self, now: Instant, peer: PeerId) {
         let Some((_, delay)) = self.ring.delays().skip(1).find(|(other, _)| *other == peer) else { return };
         let Some(neighbour) = self.ring.delays().next().and_then(|(it, _)| self.sources.get(&it)) else { return };
         let rates = (neighbour.goodput.rate(), self.sources.get(&peer).and_then(|source| source.goodput.rate()));
@@ -190,7 +190,7 @@ impl Download {
             && near >= far / 2.0
             && let Some((at, _)) = self.ring.upstreams.get(&peer).and_then(|upstream| upstream.held_back.front())
         {
-            self.ring.lateness += (now + PATIENCE).saturating_duration_since(*at + delay);
+            self.ring.lateness += (now + BYPASS_DELAY).saturating_duration_since(*at + delay);
         }
     }
 

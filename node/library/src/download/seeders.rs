@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use banyan_gossip::PeerId;
 
 use super::{
-    surroundings::{Position, Surroundings},
+    topology::{Position, Topology},
     turns::TURNS,
 };
 
@@ -39,23 +39,23 @@ impl CongestedSeeders {
         self.0.retain(|peer| swarm.seeders.contains(peer));
     }
 
-    /// Returns the surroundings of `me`, with the congested seeders outside. `around` is `None` in a mesh without sites.
+    /// Returns the topology seen from `me`, with the congested seeders outside. `topology` is `None` in a mesh without sites.
     /// Nothing changes unless these seeders are a minority of the near peers that offer the package.
     #[must_use]
-    pub fn put_outside(&self, me: PeerId, swarm: &Swarm, around: Option<Surroundings>) -> Option<Surroundings> {
+    pub fn put_outside(&self, me: PeerId, swarm: &Swarm, topology: Option<Topology>) -> Option<Topology> {
         let holders = || swarm.seeders.union(&swarm.fetchers).copied();
-        let near = holders().filter(|peer| around.as_ref().is_none_or(|around| around.is_near(peer)));
+        let near = holders().filter(|peer| topology.as_ref().is_none_or(|topology| topology.is_near(peer)));
         let (congested, others): (Vec<PeerId>, Vec<PeerId>) = near.partition(|peer| self.0.contains(peer));
         if congested.is_empty() || congested.len() >= others.len() {
-            return around;
+            return topology;
         }
-        let mut around = around.unwrap_or_else(|| {
+        let mut topology = topology.unwrap_or_else(|| {
             let peers = holders().map(|peer| (peer, Position { is_near: true, ..Position::default() })).collect();
-            Surroundings { me, peers, pusher: None }
+            Topology { me, peers, pusher: None }
         });
         for peer in congested {
-            around.peers.entry(peer).or_default().is_near = false;
+            topology.peers.entry(peer).or_default().is_near = false;
         }
-        Some(around)
+        Some(topology)
     }
 }

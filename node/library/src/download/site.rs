@@ -24,7 +24,7 @@ use super::{
     goodput::Goodput,
     pieces::score,
     source::Source,
-    surroundings::{OWNERS_MAX, Surroundings},
+    topology::{OWNERS_MAX, Topology},
     turns::{Queues, TURNS, TURNS_RATE_MAX},
 };
 use crate::piece::{PIECE_BYTES, Piece};
@@ -52,7 +52,7 @@ const PRESUMED_MAX: usize = 32;
 /// The state of a download in a mesh with several sites. Takes up to 4 bytes a piece.
 #[derive(Debug)]
 pub(super) struct Site {
-    around: Surroundings,
+    topology: Topology,
     /// The rates at which the near nodes that fetch the package bring new pieces into the site.
     meters: BTreeMap<PeerId, FetchMeter>,
     own_meter: FetchMeter,
@@ -88,24 +88,24 @@ impl Site {
     }
 
     pub(super) fn on_received(&mut self, peer: &PeerId, bytes: u32) {
-        if self.around.is_near(peer) { self.near_goodput.add(bytes) } else { self.own_meter.add(bytes) }
+        if self.topology.is_near(peer) { self.near_goodput.add(bytes) } else { self.own_meter.add(bytes) }
     }
 }
 
 impl Download {
     /// Sets the locations of the peers. With `None` all sources are treated alike.
-    pub fn set_surroundings(&mut self, now: Instant, around: Option<Surroundings>) {
+    pub fn set_topology(&mut self, now: Instant, topology: Option<Topology>) {
         // A node that is alone in its site has nobody to share with.
-        let around = around.filter(Surroundings::has_near);
-        if self.site.as_ref().map(|site| &site.around) == around.as_ref() {
+        let topology = topology.filter(Topology::has_near);
+        if self.site.as_ref().map(|site| &site.topology) == topology.as_ref() {
             return;
         }
         self.stale = true;
-        self.site = match (self.site.take(), around) {
+        self.site = match (self.site.take(), topology) {
             (_, None) => None,
-            (Some(site), Some(around)) => Some(Site { around, changed: true, ..site }),
-            (None, Some(around)) => Some(Site {
-                around,
+            (Some(site), Some(topology)) => Some(Site { topology, changed: true, ..site }),
+            (None, Some(topology)) => Some(Site {
+                topology,
                 meters: BTreeMap::new(),
                 own_meter: FetchMeter::default(),
                 near_goodput: Goodput::default(),
@@ -124,12 +124,12 @@ impl Download {
 
     /// Whether requests to `peer` leave this node's site.
     pub(super) fn is_outside(&self, peer: &PeerId) -> bool {
-        self.site.as_ref().is_some_and(|site| !site.around.is_near(peer))
+        self.site.as_ref().is_some_and(|site| !site.topology.is_near(peer))
     }
 
     /// Whether `peer` is near, but too slow or unreliable for its pieces to count as being in the site.
     pub(super) fn is_slow_neighbour(&self, peer: &PeerId) -> bool {
-        self.site.as_ref().is_some_and(|site| site.around.is_near(peer) && !site.covering.contains(peer))
+        self.site.as_ref().is_some_and(|site| site.topology.is_near(peer) && !site.covering.contains(peer))
     }
 
     /// The time of the next review, which recomputes the owners of the pieces.
@@ -153,7 +153,7 @@ impl Download {
     /// Whether `peer` may take over a piece that is pending at a slower source.
     pub(super) fn may_take_over(&self, peer: &PeerId, piece: u32) -> bool {
         self.site.as_ref().is_none_or(|site| {
-            site.around.is_near(peer)
+            site.topology.is_near(peer)
                 || (!site.detours.contains(peer) && !self.covers(site, piece) && site.share.contains(&piece))
         })
     }
@@ -162,7 +162,7 @@ impl Download {
     fn covers(&self, site: &Site, piece: u32) -> bool {
         // The pushing peer has every piece, although it announces each piece to only one target.
         let has_it = |peer: &PeerId| {
-            site.around.pusher == Some(*peer)
+            site.topology.pusher == Some(*peer)
                 || self.sources.get(peer).is_some_and(|source| source.have.contains(Piece(piece)))
         };
         site.covering.iter().any(has_it)
@@ -185,7 +185,7 @@ impl Download {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut site.reviewed, now));
         let has_changed = std::mem::take(&mut site.changed);
         let is_asked = |near| {
-            self.sources.iter().any(|(peer, source)| source.outstanding > 0 && site.around.is_near(peer) == near)
+            self.sources.iter().any(|(peer, source)| source.outstanding > 0 && site.topology.is_near(peer) == near)
         };
         let (asks_near, asks_outside) = (is_asked(true), is_asked(false));
         site.near_goodput.settle(now, asks_near);
@@ -194,12 +194,12 @@ impl Download {
         }
         site.covering = self.covering(&site);
         let is_whole = |(peer, source): &(&PeerId, &Source)| {
-            source.is_healthy() && (source.have.is_full() || site.around.pusher == Some(**peer))
+            source.is_healthy() && (source.have.is_full() || site.topology.pusher == Some(**peer))
         };
         let whole: Vec<PeerId> = self.sources.iter().filter(is_whole).map(|(peer, _)| *peer).collect();
-        site.detours = site.around.detours(&whole, self.sources.keys());
+        site.detours = site.topology.detours(&whole, self.sources.keys());
         let fetches = |(peer, source): &(&PeerId, &Source)| {
-            site.around.is_near(peer) && source.fault.is_none() && !source.have.is_full() && !whole.contains(peer)
+            site.topology.is_near(peer) && source.fault.is_none() && !source.have.is_full() && !whole.contains(peer)
         };
         let fetchers: Vec<PeerId> = self.sources.iter().filter(fetches).map(|(peer, _)| *peer).collect();
         site.meters = fetchers.into_iter().map(|peer| (peer, site.meters.remove(&peer).unwrap_or_default())).collect();
@@ -209,7 +209,7 @@ impl Download {
         }
         site.meters.iter_mut().filter(|(peer, _)| working.contains(peer)).for_each(|(_, meter)| meter.work(elapsed));
         self.site = Some(site);
-        self.withdraw_misplaced(now, has_changed);
+        self.cancel_misplaced(now, has_changed);
     }
 
     fn covering(&self, site: &Site) -> Vec<PeerId> {
@@ -220,31 +220,34 @@ impl Download {
             })
         };
         let all_slow = is_slow(&site.near_goodput);
-        let near = self.sources.iter().filter(|(peer, source)| site.around.is_near(peer) && source.is_healthy());
+        let near = self.sources.iter().filter(|(peer, source)| site.topology.is_near(peer) && source.is_healthy());
         near.filter(|(_, source)| !(all_slow && is_slow(&source.goodput))).map(|(peer, _)| *peer).collect()
     }
 
     /// Computes this node's share of the pieces that the site lacks. Returns the nodes that have pieces to fetch.
     fn divide(&self, now: Instant, site: &mut Site) -> BTreeSet<PeerId> {
-        let me = site.around.me;
+        let me = site.topology.me;
         let best = || site.best_rate().unwrap_or_default();
-        let dry = now.saturating_duration_since(site.last_new_piece_at);
-        let is_overdue = |rate: f64| rate * dry.as_secs_f64() >= LAG_RATIO * f64::from(PIECE_BYTES);
-        let is_starved = dry >= STARVATION_TIMEOUT && site.own_meter.rate().is_none_or(is_overdue);
-        let standard = if is_starved { f64::INFINITY } else { site.own_meter.settled_rate().unwrap_or_else(best) };
-        let lags =
-            |meter: &FetchMeter| meter.worked() >= LAG_GRACE_PERIOD && meter.rate_upper_bound() * LAG_RATIO < standard;
+        let idle = now.saturating_duration_since(site.last_new_piece_at);
+        let is_overdue = |rate: f64| rate * idle.as_secs_f64() >= LAG_RATIO * f64::from(PIECE_BYTES);
+        let is_starved = idle >= STARVATION_TIMEOUT && site.own_meter.rate().is_none_or(is_overdue);
+        let reference_rate =
+            if is_starved { f64::INFINITY } else { site.own_meter.settled_rate().unwrap_or_else(best) };
+        let lags = |meter: &FetchMeter| {
+            meter.worked() >= LAG_GRACE_PERIOD && meter.rate_upper_bound() * LAG_RATIO < reference_rate
+        };
         let first = |peers: &mut dyn Iterator<Item = PeerId>, count| -> Vec<PeerId> {
             peers.chain([me]).collect::<BTreeSet<_>>().into_iter().take(count).collect()
         };
         let owners = first(&mut site.meters.keys().copied(), OWNERS_MAX);
-        let heirs = first(&mut site.meters.iter().filter(|(_, meter)| !lags(meter)).map(|(peer, _)| *peer), OWNERS_MAX);
+        let fallback_owners =
+            first(&mut site.meters.iter().filter(|(_, meter)| !lags(meter)).map(|(peer, _)| *peer), OWNERS_MAX);
         // Nodes that start together learn of each other only a second later. Until then, each node begins with the
         // pieces that it would own if all near nodes were fetching.
-        let presumed = first(&mut site.around.near().take(PRESUMED_MAX), usize::MAX);
+        let presumed = first(&mut site.topology.near().take(PRESUMED_MAX), usize::MAX);
         let outside: Vec<&Source> =
-            self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)).map(|(_, source)| source).collect();
-        let offering = site.around.pusher.and_then(|peer| self.sources.get(&peer)).filter(|it| !it.have.is_full());
+            self.sources.iter().filter(|(peer, _)| !site.topology.is_near(peer)).map(|(_, source)| source).collect();
+        let offering = site.topology.pusher.and_then(|peer| self.sources.get(&peer)).filter(|it| !it.have.is_full());
 
         let (mut share, mut working, mut queues) = (Vec::new(), BTreeSet::new(), Queues::default());
         for piece in 0..self.pieces.stored().len() {
@@ -256,29 +259,29 @@ impl Download {
                 continue;
             }
             let lot = self.pieces.lot(piece);
-            let ((top, owner), (_, heir)) = (winner(&owners, lot), winner(&heirs, lot));
-            working.extend([owner, heir]);
-            queues.add(heir, self.pieces.size(piece));
+            let ((top, owner), (_, fallback_owner)) = (winner(&owners, lot), winner(&fallback_owners, lot));
+            working.extend([owner, fallback_owner]);
+            queues.add(fallback_owner, self.pieces.size(piece));
             if offering.is_some_and(has_it) {
                 // The pushing peer offers this piece to no other node.
                 share.push((0, 0, piece));
             } else if owner == me {
                 share.push((if winner(&presumed, lot).1 == me { 1 } else { 2 }, !top, piece));
-            } else if heir == me {
+            } else if fallback_owner == me {
                 share.push((3, top, piece));
             }
         }
         sort::ascending(&mut share);
         site.share = share.into_iter().map(|(_, _, piece)| piece).collect();
         // Shares are uneven. The last owners take over the connections of those that are done, and so keep the link busy.
-        let counts = |heir: &&PeerId| working.contains(heir) || self.may_lack_fetchers(now);
-        site.owner_count = heirs.iter().filter(counts).count().max(1);
+        let counts = |fallback_owner: &&PeerId| working.contains(fallback_owner) || self.may_lack_fetchers(now);
+        site.owner_count = fallback_owners.iter().filter(counts).count().max(1);
         let is_narrow = site.best_rate().is_none_or(|rate| rate < TURNS_RATE_MAX)
             && offering.is_none()
             // A turn moves on only at a review, so the link would be idle if reviews were rare.
             && REVIEW_INTERVAL.1 * self.pieces.stored().len() <= REVIEW_INTERVAL.0
             && (site.turns.is_some() || self.has_queues(site));
-        working.retain(|peer| !is_narrow || !heirs.contains(peer) || queues.has_turn(peer, 0));
+        working.retain(|peer| !is_narrow || !fallback_owners.contains(peer) || queues.has_turn(peer, 0));
         site.turns = is_narrow.then_some(queues);
         working
     }
@@ -286,15 +289,15 @@ impl Download {
     /// Cancels outside requests for pieces that a near source has. If `have_changed` is set (the sources or sites have
     /// changed), also cancels other owners' pieces that are less than half received. Nodes that did not know of each
     /// other have often requested the same piece.
-    fn withdraw_misplaced(&mut self, now: Instant, have_changed: bool) {
+    fn cancel_misplaced(&mut self, now: Instant, have_changed: bool) {
         let Some(site) = &self.site else { return };
         let mut misplaced = Vec::new();
         let mut share = None;
-        for (peer, source) in self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)) {
+        for (peer, source) in self.sources.iter().filter(|(peer, _)| !site.topology.is_near(peer)) {
             for (request, piece, got) in source.pending_pieces() {
                 let share: &BTreeSet<u32> = share.get_or_insert_with(|| site.share.iter().copied().collect());
                 // The pushing peer has offered each target another first piece.
-                let is_offer = site.around.pusher == Some(*peer) && source.record.stored_bytes == 0 && got > 0;
+                let is_offer = site.topology.pusher == Some(*peer) && source.record.stored_bytes == 0 && got > 0;
                 let is_foreign =
                     have_changed && !is_offer && got < self.pieces.size(piece) / 2 && !share.contains(&piece);
                 // While the sites are being learned, a holder that counts as near may lie behind the link too.
@@ -352,7 +355,7 @@ impl Download {
 
     /// Whether the survey shows a queue on the path to any source. A survey that shows none may be outdated.
     fn has_queues(&self, site: &Site) -> bool {
-        self.sources.keys().any(|peer| site.around.queues(peer) == Some(true))
+        self.sources.keys().any(|peer| site.topology.queues(peer) == Some(true))
     }
 
     /// Whether this node may ask `peer` now. A path without a queue needs no [turn](super::turns).
@@ -360,8 +363,8 @@ impl Download {
         let is_requested = |piece: &&u32| !self.pieces.pool().contains(Piece(**piece));
         let requested =
             || site.share.iter().filter(is_requested).map(|piece| u64::from(self.pieces.size(*piece))).sum();
-        let is_clear = site.around.queues(peer) == Some(false) && self.has_queues(site);
-        is_clear || site.turns.as_ref().is_none_or(|queues| queues.has_turn(&site.around.me, requested()))
+        let is_clear = site.topology.queues(peer) == Some(false) && self.has_queues(site);
+        is_clear || site.turns.as_ref().is_none_or(|queues| queues.has_turn(&site.topology.me, requested()))
     }
 
     /// The pieces of this node's share that may be asked of `peer` now, in order.
@@ -369,7 +372,7 @@ impl Download {
         let (source, is_detour) = (&self.sources[&peer], site.detours.contains(&peer));
         let has_direct_way = move |piece| {
             let mut direct = self.sources.iter().filter(|(peer, _)| !site.detours.contains(peer));
-            direct.any(|(peer, other)| !site.around.is_near(peer) && other.is_healthy() && other.have.contains(piece))
+            direct.any(|(peer, other)| !site.topology.is_near(peer) && other.is_healthy() && other.have.contains(piece))
         };
         site.share.iter().copied().filter(move |piece| {
             let is_open = self.pieces.pool().contains(Piece(*piece)) && source.have.contains(Piece(*piece));
@@ -385,9 +388,9 @@ impl Download {
         let is_fast =
             |peer: &PeerId| self.sources[peer].goodput.time(PIECE_BYTES.into()).is_some_and(|time| time <= NEAR_SLOW);
         let counts = |peer: &PeerId| {
-            !site.around.is_near(peer)
+            !site.topology.is_near(peer)
                 && site
-                    .around
+                    .topology
                     .queues(peer)
                     .filter(|_| has_queues)
                     .unwrap_or_else(|| site.turns.is_some() || !is_fast(peer))
@@ -409,7 +412,7 @@ impl Download {
         let ahead = self.sources.iter().filter(|(other, source)| {
             let is_useful =
                 || source.outstanding > 0 || (source.is_ready() && self.requestable_from(site, **other).any(|_| true));
-            !site.around.is_near(other) && source.is_healthy() && rank(other, source) < own && is_useful()
+            !site.topology.is_near(other) && source.is_healthy() && rank(other, source) < own && is_useful()
         });
         ahead.count() < site.connections_max()
     }

@@ -54,7 +54,7 @@ pub struct Offers {
     time: Duration,
     peers: BTreeMap<PeerId, Peer>,
     /// The targets of the push, which may see only the pieces that they are offered.
-    meant: BTreeSet<PeerId>,
+    targets: BTreeSet<PeerId>,
     /// Targets that see all pieces and are offered none. Their pieces count neither in `copies` nor in `had`.
     exempt: BTreeSet<PeerId>,
     none: PieceSet,
@@ -76,7 +76,7 @@ struct Peer {
     /// Time at which the peer last got a piece from another peer.
     last_from_peer_at: Instant,
     /// The pieces that it has fetched from the source, from the oldest one on that no second peer has.
-    unspread: VecDeque<Piece>,
+    unforwarded: VecDeque<Piece>,
 }
 
 impl Peer {
@@ -99,10 +99,10 @@ impl Peer {
 }
 
 impl Offers {
-    /// Creates the state of a push to the targets `meant`, for a package with pieces of `sizes`.
+    /// Creates the state of a push to the targets `targets`, for a package with pieces of `sizes`.
     #[must_use]
-    pub fn new(sizes: impl IntoIterator<Item = u32>, meant: impl IntoIterator<Item = PeerId>) -> Self {
-        let meant: BTreeSet<PeerId> = meant.into_iter().collect();
+    pub fn new(sizes: impl IntoIterator<Item = u32>, targets: impl IntoIterator<Item = PeerId>) -> Self {
+        let targets: BTreeSet<PeerId> = targets.into_iter().collect();
         let sizes: Box<[u32]> = sizes.into_iter().collect();
         let counts: Box<[u16]> = vec![0; sizes.len()].into();
         Self {
@@ -113,8 +113,8 @@ impl Offers {
             sizes,
             time: INITIAL_PIECE_TIME,
             peers: BTreeMap::new(),
-            is_ring: meant.len() != 1,
-            meant,
+            is_ring: targets.len() != 1,
+            targets,
             exempt: BTreeSet::new(),
             turn: None,
         }
@@ -153,7 +153,7 @@ impl Offers {
                 open_bytes: 0,
                 waiting_since: now,
                 last_from_peer_at: now,
-                unspread: VecDeque::new(),
+                unforwarded: VecDeque::new(),
             },
         );
         true
@@ -182,7 +182,7 @@ impl Offers {
                 self.sent.insert(piece);
                 if let Some(turn) = &mut turn {
                     turn.fetched_bytes += bytes;
-                    peer.unspread.push_back(piece);
+                    peer.unforwarded.push_back(piece);
                 }
                 let took = now.saturating_duration_since(peer.waiting_since).min(late);
                 self.time = (self.time * 7 + took) / 8;
@@ -194,7 +194,7 @@ impl Offers {
     /// Removes a peer that has declined the push. It is served like any other peer from now on.
     pub fn handle_out(&mut self, peer: &PeerId) {
         self.handle_down(peer);
-        self.meant.remove(peer);
+        self.targets.remove(peer);
     }
 
     /// Removes a disconnected peer, which remains a target and may come back.
@@ -208,8 +208,8 @@ impl Offers {
     /// The pieces that `peer` may see: those that it has or was offered. `None` if the peer is not a target, or is exempt.
     #[must_use]
     pub fn known(&self, peer: &PeerId) -> Option<&PieceSet> {
-        let meant = || self.meant.contains(peer).then_some(&self.none);
-        self.peers.get(peer).map(|peer| &peer.known).or_else(meant).filter(|_| !self.exempt.contains(peer))
+        let targets = || self.targets.contains(peer).then_some(&self.none);
+        self.peers.get(peer).map(|peer| &peer.known).or_else(targets).filter(|_| !self.exempt.contains(peer))
     }
 
     /// Whether `peer` is currently taking part in the push.

@@ -44,7 +44,7 @@ impl Offers {
     /// The target that is to get pieces that were never offered, and how many bytes of them.
     pub(super) fn next_fed(&mut self, now: Instant) -> Option<(PeerId, u64)> {
         for peer in self.peers.values_mut() {
-            while peer.unspread.pop_front_if(|piece| self.had[piece.0 as usize] > 1).is_some() {}
+            while peer.unforwarded.pop_front_if(|piece| self.had[piece.0 as usize] > 1).is_some() {}
         }
         if let Some(turn) = &mut self.turn
             && now >= turn.begun + FIRST_TURN
@@ -59,14 +59,14 @@ impl Offers {
         {
             let (ahead_bytes, spent) = (turn.ahead_bytes(now), now.saturating_duration_since(turn.begun));
             let is_alone = self.offered().nth(1).is_none();
-            let hoarded_bytes = self.hoarded_bytes(peer);
-            let is_hoarding = hoarded_bytes > 2 * ahead_bytes;
-            if is_alone || (spent < turn.length && !is_hoarding) {
+            let unforwarded_bytes = self.unforwarded_bytes(peer);
+            let is_backed_up = unforwarded_bytes > 2 * ahead_bytes;
+            if is_alone || (spent < turn.length && !is_backed_up) {
                 // Half, so that the next offer arrives before the peer has fetched this one.
                 return (peer.open_bytes < ahead_bytes).then_some((turn.peer, ahead_bytes / 2));
             }
             // Wait until all earlier pieces have reached the next target, or it would receive two streams at once.
-            if (peer.open_bytes > 0 || (hoarded_bytes > 0 && !is_hoarding)) && spent < turn.length + FIRST_TURN {
+            if (peer.open_bytes > 0 || (unforwarded_bytes > 0 && !is_backed_up)) && spent < turn.length + FIRST_TURN {
                 return None;
             }
             length = if spent < turn.length { turn.length } else { turn.length.saturating_mul(4) };
@@ -81,8 +81,8 @@ impl Offers {
     }
 
     /// The bytes that `peer` has fetched and has not passed on. They pile up if its uplink is slow.
-    fn hoarded_bytes(&self, peer: &Peer) -> u64 {
-        let alone = peer.unspread.iter().filter(|piece| self.had[piece.0 as usize] == 1);
+    fn unforwarded_bytes(&self, peer: &Peer) -> u64 {
+        let alone = peer.unforwarded.iter().filter(|piece| self.had[piece.0 as usize] == 1);
         alone.map(|piece| u64::from(self.sizes[piece.0 as usize])).sum()
     }
 }

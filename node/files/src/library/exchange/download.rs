@@ -12,8 +12,8 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    CongestedSeeders, Surroundings, Swarm,
-    download::{Download, End, Input, Output, RequestId, SOURCES_MAX, WINDOW_BYTES, Why},
+    CongestedSeeders, Swarm, Topology,
+    download::{Bottleneck, Download, End, Input, Output, RequestId, SOURCES_MAX, WINDOW_BYTES},
     manifest::Manifest,
     piece::Piece,
 };
@@ -156,7 +156,7 @@ impl Fetch {
                     if !std::mem::take(&mut is_first_tick) || self.sources.is_empty() {
                         self.report_progress();
                     }
-                    if self.planner.explain() == Why::NoSource {
+                    if self.planner.explain() == Bottleneck::NoSource {
                         self.exchange.check_unchanged(&self.job)?;
                         self.check_sender()?;
                     }
@@ -184,7 +184,7 @@ impl Fetch {
     }
 
     /// Asks the core where the peers are. `None` if no slow link between sites is known.
-    async fn surroundings(&mut self, swarm: &Swarm) -> Option<Surroundings> {
+    async fn surroundings(&mut self, swarm: &Swarm) -> Option<Topology> {
         let (me, pusher) = (self.exchange.cx.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
         let port = &self.exchange.cx.port;
         // A pushing peer divides the pieces among its near targets itself.
@@ -194,11 +194,11 @@ impl Fetch {
         // A ring saturates every link, so its nodes would mistake each other's queues for slow links. So only the pushing
         // node looks for those.
         let positions = port.positions(self.planner.in_flight_bytes() > 0 && !self.cut_through.is_in_ring()).await;
-        self.congested.put_outside(me, swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
+        self.congested.put_outside(me, swarm, positions.map(|peers| Topology { me, peers, pusher }))
     }
 
     /// Tells the planner whether this node is in the ring of a push, or else divides the pieces within its site.
-    fn update_topology(&mut self, now: Instant, around: Option<&Surroundings>) {
+    fn update_topology(&mut self, now: Instant, around: Option<&Topology>) {
         let ring = match (&self.job.pushed, around) {
             (Some(pushed), Some(around)) => around.ring(&pushed.peers),
             (Some(pushed), None) => Some(pushed.peers.clone()),
@@ -207,9 +207,9 @@ impl Fetch {
         match ring {
             Some(members) if !members.is_empty() => {
                 self.planner.join_ring(members);
-                self.planner.set_surroundings(now, None);
+                self.planner.set_topology(now, None);
             }
-            _ => self.planner.set_surroundings(now, around.cloned()),
+            _ => self.planner.set_topology(now, around.cloned()),
         }
     }
 
@@ -297,7 +297,7 @@ impl Fetch {
     }
 
     /// Chooses the peers to fetch from. Current sources are kept, unless the ring or the selection by site prefers others.
-    fn choose_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
+    fn choose_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Topology>) -> BTreeSet<PeerId> {
         let mut holders: Vec<PeerId> = self.exchange.holders(&self.job).difference(&self.left_out).copied().collect();
         let followed = self.planner.ring_sources(now);
         self.cut_through.set_in_ring(followed.is_some());
@@ -321,7 +321,7 @@ impl Fetch {
         around.choose(&holders, |peer| swarm.seeders.contains(peer), room)
     }
 
-    fn update_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) {
+    fn update_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Topology>) {
         self.leave_out_misstated(now);
         // Carry out the planner's quarantine outputs before choosing sources.
         self.carry_out(now);

@@ -15,7 +15,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     Description, Outcome, Permits, Sender, Subject, TransferOptions,
-    download::{Progress, SourceState, Why},
+    download::{Bottleneck, Progress, SourceState},
     manifest::PackageId,
     transaction::Cancel,
     version_file::Title,
@@ -140,7 +140,7 @@ struct Status {
     error: Option<LibraryError>,
     note: Option<String>,
     sources: Vec<SourceView>,
-    why: Why,
+    why: Bottleneck,
     ended: Option<Instant>,
     last_event_at: Option<Instant>,
 }
@@ -171,7 +171,7 @@ impl Job {
             error: None,
             note: None,
             sources: Vec::new(),
-            why: Why::NoSource,
+            why: Bottleneck::NoSource,
             ended: None,
             last_event_at: None,
         };
@@ -303,7 +303,7 @@ impl Job {
             status.rate = if status.state == State::Waiting { 0.0 } else { bytes as f64 / seconds.max(0.1) };
             let rest = status.bytes_total.saturating_sub(bytes) as f64 / status.rate;
             status.eta = Duration::try_from_secs_f64(rest).ok();
-            (status.why, status.sources) = (Why::Sources, targets);
+            (status.why, status.sources) = (Bottleneck::Sources, targets);
         });
     }
 
@@ -440,7 +440,12 @@ impl Job {
     }
 
     /// Updates the progress of a download.
-    pub(crate) fn set_fetch_progress(&self, progress: Progress, why: Why, label: impl Fn(&PeerId) -> Option<String>) {
+    pub(crate) fn set_fetch_progress(
+        &self,
+        progress: Progress,
+        why: Bottleneck,
+        label: impl Fn(&PeerId) -> Option<String>,
+    ) {
         let source = |source: banyan_library::download::SourceProgress| {
             let peer_id = source.peer.to_string();
             SourceView {
@@ -459,7 +464,7 @@ impl Job {
         };
         let sources = progress.sources.into_iter().map(source).collect();
         self.change(true, |status| {
-            status.state = if why == Why::NoSource { State::Waiting } else { State::Running };
+            status.state = if why == Bottleneck::NoSource { State::Waiting } else { State::Running };
             (status.bytes, status.bytes_total) = (progress.stored_bytes, progress.bytes);
             status.duplicate_bytes = progress.duplicate_bytes;
             (status.rate, status.eta, status.why, status.sources) = (progress.rate, progress.eta, why, sources);
@@ -476,7 +481,7 @@ impl Job {
             };
             if result.is_ok() {
                 status.bytes = status.bytes_total;
-                status.why = Why::Complete;
+                status.why = Bottleneck::Complete;
             }
             status.error = result.err();
         });
@@ -489,14 +494,16 @@ impl Job {
             (None, Some(_), _) => ("done", "it is done".to_owned(), None),
             (None, None, Phase::Fetching | Phase::Manifest) => {
                 let (word, hint) = match status.why {
-                    Why::Complete => ("done", None),
-                    Why::Paused => ("paused", None),
-                    Why::NoSource => ("no_source", Some("start a node that has all of the package")),
-                    Why::PeersBusy => ("peers_busy", Some("it goes faster once more peers have the package")),
-                    Why::PeersStalled => ("peers_slow", Some("check the network between this node and the sources")),
-                    Why::Disk => ("disk", Some("a faster disk would help")),
-                    Why::Window => ("window", None),
-                    Why::Sources => ("peers_slow", None),
+                    Bottleneck::Complete => ("done", None),
+                    Bottleneck::Paused => ("paused", None),
+                    Bottleneck::NoSource => ("no_source", Some("start a node that has all of the package")),
+                    Bottleneck::PeersBusy => ("peers_busy", Some("it goes faster once more peers have the package")),
+                    Bottleneck::PeersStalled => {
+                        ("peers_slow", Some("check the network between this node and the sources"))
+                    }
+                    Bottleneck::Disk => ("disk", Some("a faster disk would help")),
+                    Bottleneck::Window => ("window", None),
+                    Bottleneck::Sources => ("peers_slow", None),
                 };
                 (word, status.why.to_string(), hint)
             }

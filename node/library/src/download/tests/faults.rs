@@ -10,7 +10,7 @@ use banyan_gossip::PeerId;
 use super::sim::*;
 use crate::{
     bitfield::PieceSet,
-    download::{Download, Fault, Input, Output, RequestId, SourceState, WINDOW_BYTES, Why},
+    download::{Bottleneck, Download, Fault, Input, Output, RequestId, SourceState, WINDOW_BYTES},
     piece::Piece,
 };
 
@@ -153,7 +153,7 @@ fn a_source_that_sends_no_bytes_is_stalled_whatever_it_says() {
         download.handle_input(now, Input::Received { source: peer(1), request, piece: Piece(pieces.start), bytes: 0 });
         download.handle_timeout(now);
     }
-    assert_eq!(download.explain(), Why::PeersStalled);
+    assert_eq!(download.explain(), Bottleneck::PeersStalled);
     // Nobody else has it, and it may be on its way: it is not asked for again at once, but soon.
     assert_eq!(download.in_flight_bytes(), 2000);
     while download.in_flight_bytes() > 0 {
@@ -180,24 +180,24 @@ fn a_job_says_what_it_waits_for() {
     let receiver = sim.add_empty(GBIT, GBIT);
     sim.download(receiver, WINDOW_BYTES);
     let why = |sim: &Sim| sim.nodes[receiver].download.as_ref().expect("it downloads").explain();
-    assert_eq!(why(&sim), Why::NoSource);
+    assert_eq!(why(&sim), Bottleneck::NoSource);
     let source = sim.add_full(GBIT, GBIT);
     sim.nodes[source].manners = Manners::Busy;
     sim.connect(receiver, source);
     sim.run_until(sim.start + Duration::from_millis(50));
-    assert_eq!(why(&sim), Why::PeersBusy);
+    assert_eq!(why(&sim), Bottleneck::PeersBusy);
     sim.nodes[source].manners = Manners::Stalls;
     sim.run_until(sim.start + Duration::from_millis(3_000));
-    assert_eq!(why(&sim), Why::PeersStalled);
+    assert_eq!(why(&sim), Bottleneck::PeersStalled);
     // It works again: it is asked again by itself.
     sim.nodes[source].manners = Manners::Honest;
     sim.run_to(receiver, 0.5);
-    assert_eq!(why(&sim), Why::Sources);
+    assert_eq!(why(&sim), Bottleneck::Sources);
     sim.input(receiver, Input::Pause);
-    assert_eq!(why(&sim), Why::Paused);
+    assert_eq!(why(&sim), Bottleneck::Paused);
     sim.input(receiver, Input::Resume);
     sim.finish(Duration::from_secs(30));
-    assert_eq!(why(&sim), Why::Complete);
+    assert_eq!(why(&sim), Bottleneck::Complete);
 }
 
 #[test]

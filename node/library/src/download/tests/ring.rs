@@ -9,7 +9,7 @@ use crate::{
     bitfield::PieceSet,
     download::{
         Download, Input, Output, WINDOW_BYTES,
-        ring::{FOLLOWED, PATIENCE},
+        ring::{BYPASS_DELAY, FOLLOWED},
     },
     push::Offers,
 };
@@ -173,9 +173,9 @@ fn a_neighbour_that_never_comes_up_costs_the_time_of_two_pieces_at_most() {
     assert_eq!(asked(&mut fast, now), Some(2));
 
     let mut slow = target_without_neighbour(now, 30);
-    assert_eq!((asked(&mut slow, now), slow.poll_timeout()), (None, Some(now + PATIENCE)));
-    slow.handle_timeout(now + PATIENCE);
-    assert_eq!(asked(&mut slow, now + PATIENCE), Some(2));
+    assert_eq!((asked(&mut slow, now), slow.poll_timeout()), (None, Some(now + BYPASS_DELAY)));
+    slow.handle_timeout(now + BYPASS_DELAY);
+    assert_eq!(asked(&mut slow, now + BYPASS_DELAY), Some(2));
 }
 
 proptest! {

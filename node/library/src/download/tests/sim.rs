@@ -12,7 +12,7 @@ use banyan_gossip::PeerId;
 
 use crate::{
     bitfield::PieceSet,
-    download::{Download, End, Fault, Input, Output, RequestId, surroundings::Surroundings},
+    download::{Download, End, Fault, Input, Output, RequestId, topology::Topology},
     manifest::{FileEntry, MODE_FILE, Manifest},
     path::PackagePath,
     piece::{FileHashes, Piece, hashes_of_pieces},
@@ -229,9 +229,9 @@ impl Sim {
         self.way(from, to).any(is_full)
     }
 
-    pub(super) fn surround(&mut self, node: usize, around: Surroundings) {
+    pub(super) fn surround(&mut self, node: usize, around: Topology) {
         if let Some(download) = &mut self.nodes[node].download {
-            download.set_surroundings(self.now, Some(around));
+            download.set_topology(self.now, Some(around));
             self.drive(node);
         }
     }

@@ -9,7 +9,7 @@ use crate::{
     download::{
         Download, WINDOW_BYTES,
         seeders::{CongestedSeeders, Swarm},
-        surroundings::{OWNERS_MAX, Position, Surroundings},
+        topology::{OWNERS_MAX, Position, Topology},
     },
     push::Offers,
 };
@@ -75,7 +75,7 @@ impl Campus {
         (1..self.sim.nodes.len()).filter(|node| self.sim.nodes[*node].site == site).collect()
     }
 
-    fn around(&self, node: usize) -> Surroundings {
+    fn around(&self, node: usize) -> Topology {
         let nodes = &self.sim.nodes;
         if self.finds_only_seeder {
             let swarm = swarm(0..1, (1..nodes.len()).filter(|other| *other != node));
@@ -88,7 +88,7 @@ impl Campus {
         };
         let others = (0..nodes.len()).filter(|other| *other != node && !self.old.contains(other));
         let peers = others.map(|other| (peer(other), position(other))).collect();
-        Surroundings { me: peer(node), peers, pusher: nodes[0].offers.as_ref().map(|_| peer(0)) }
+        Topology { me: peer(node), peers, pusher: nodes[0].offers.as_ref().map(|_| peer(0)) }
     }
 
     /// Runs until all are done. Returns the seconds that it took, and the copies in the busiest trunk.
@@ -293,7 +293,7 @@ fn a_near_copy_spares_the_trunk_unless_it_is_too_slow() {
 #[test]
 fn all_nodes_of_a_large_site_follow_the_same_owners_and_some_source_outside() {
     let position = |node: usize| (peer(node), Position { is_near: node >= 100, ..Position::default() });
-    let around = Surroundings { me: peer(255), peers: (0..200).map(position).collect(), pusher: None };
+    let around = Topology { me: peer(255), peers: (0..200).map(position).collect(), pusher: None };
     let mut holders: Vec<_> = (0..200).map(peer).collect();
     fastrand::Rng::with_seed(1).shuffle(&mut holders);
     let chosen = around.choose(&holders, |holder| *holder == peer(7), 32);

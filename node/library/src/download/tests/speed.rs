@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::sim::*;
-use crate::download::{WINDOW_BYTES, Why};
+use crate::download::{Bottleneck, WINDOW_BYTES};
 
 /// A receiver on 4 Gbit/s and sources with these uplinks; all is connected and runs.
 fn world(pieces: u32, uplinks: &[f64], seed: u64) -> (Sim, usize) {
@@ -124,7 +124,7 @@ fn a_slow_disk_holds_up_the_wire_and_is_named() {
     sim.nodes[receiver].disk = GBIT / 4.0;
     sim.run_to(receiver, 0.5);
     let download = sim.nodes[receiver].download.as_ref().expect("it downloads");
-    assert_eq!(download.explain(), Why::Disk);
+    assert_eq!(download.explain(), Bottleneck::Disk);
     sim.finish(Duration::from_secs(60));
     assert!(rate(&sim) >= 0.24 * GBIT, "{:.2} Gbit/s", rate(&sim) / GBIT);
 }

@@ -16,7 +16,7 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Availability, Recipient, Signal, Subject, Surroundings, TARGETS_MAX, TargetTable,
+    Availability, Recipient, Signal, Subject, TARGETS_MAX, TargetTable, Topology,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::Manifest,
@@ -284,7 +284,7 @@ impl Push {
         let Some(peers) = self.sender.cx.port.positions(!is_keeping_up).await else { return };
         let ring = self.targets.iter().filter(|(peer, target)| target.is_in_wave() && **peer != self.sender.cx.me);
         let targets: Vec<PeerId> = ring.map(|(peer, _)| *peer).collect();
-        let far = Surroundings { me: self.sender.cx.me, peers, pusher: None }.exempt(&targets);
+        let far = Topology { me: self.sender.cx.me, peers, pusher: None }.exempt(&targets);
         self.change_offers(|offers| far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer)));
     }
 

@@ -23,7 +23,7 @@ pub struct Position {
 
 /// The positions of the peers that have a library, in a mesh with several sites.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Surroundings {
+pub struct Topology {
     /// This node.
     pub me: PeerId,
     /// The positions of the other nodes. A node that is not listed counts as being outside, in an unknown site.
@@ -32,7 +32,7 @@ pub struct Surroundings {
     pub pusher: Option<PeerId>,
 }
 
-impl Surroundings {
+impl Topology {
     /// Whether `peer` is in this node's site.
     #[must_use]
     pub fn is_near(&self, peer: &PeerId) -> bool {
@@ -133,15 +133,15 @@ mod tests {
         let sites = ["a", "a", "a", "b", "b", "c"];
         let peer = |node: usize| PeerId::from_key_bytes([node as u8; 32]);
         let peers = |nodes: &[usize]| -> Vec<PeerId> { nodes.iter().copied().map(peer).collect() };
-        let around = |me: usize| {
+        let topology = |me: usize| {
             let position =
                 |it: usize| Position { site: Some(sites[it].into()), is_near: sites[it] == sites[me], queues: None };
             let peers = (0..sites.len()).filter(|it| *it != me).map(|it| (peer(it), position(it))).collect();
-            Surroundings { me: peer(me), peers, pusher: (me != 0).then_some(peer(0)) }
+            Topology { me: peer(me), peers, pusher: (me != 0).then_some(peer(0)) }
         };
-        assert_eq!(around(0).exempt(&peers(&[1, 2, 3, 4, 5])), peers(&[3, 4]));
-        assert_eq!(around(1).ring(&peers(&[2, 3, 4, 5])), Some(peers(&[2, 5])));
-        assert_eq!(around(5).ring(&peers(&[1, 2, 3, 4])), Some(peers(&[1, 2])));
-        assert_eq!(around(3).ring(&peers(&[4, 5, 1, 2])), None);
+        assert_eq!(topology(0).exempt(&peers(&[1, 2, 3, 4, 5])), peers(&[3, 4]));
+        assert_eq!(topology(1).ring(&peers(&[2, 3, 4, 5])), Some(peers(&[2, 5])));
+        assert_eq!(topology(5).ring(&peers(&[1, 2, 3, 4])), Some(peers(&[1, 2])));
+        assert_eq!(topology(3).ring(&peers(&[4, 5, 1, 2])), None);
     }
 }
