@@ -49,8 +49,8 @@ pub use download::seeders::{CongestedSeeders, Swarm};
 pub use download::topology::{Position, Topology};
 pub use excludes::{Excludes, NameRules, TooManyRules};
 pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
-pub use link_paths::{Hop, resolves};
-pub use options::{LINK_LIST_TOLD_BYTES_MAX, TransferOptions};
+pub use link_paths::{PathEntry, resolves};
+pub use options::{INLINE_LINK_LIST_BYTES_MAX, TransferOptions};
 pub use path::fold;
 pub use piece::{hash_piece, hashes_of_pieces};
 pub use records::{
@@ -63,13 +63,14 @@ pub use rolling_checksum::{ANCHOR_BYTES, Versions, anchor, search};
 pub use store::{
     Status, checked_path,
     conformance::check as check_store,
-    ops::{is_zero, stretches},
+    ops::{data_ranges, is_zero},
     raw_names,
 };
 pub use target::Target;
 pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
 pub use transaction::received::{
-    Applied, Effects, FolderLocation, FreedSpace, Inner, Made, ReceivedFolder, Survey, Unfetched, Update, old_name,
+    Applied, Effects, FolderLocation, FreedSpace, GeneratedFiles, HashCache, InnerFolders, ReceivedFolder, Unfetched,
+    Update, old_name,
 };
 pub use transfer::{
     Sender, Subject, TransferName,

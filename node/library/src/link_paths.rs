@@ -9,7 +9,7 @@ const LINKS_MAX: usize = 40;
 
 /// What a resolution finds at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Hop {
+pub enum PathEntry {
     /// Nothing.
     Missing,
     /// A symbolic link with this text.
@@ -19,7 +19,7 @@ pub enum Hop {
 }
 
 /// Whether `link`, whose folder has no link in its path, leads to something. `look` is called with each path on the way.
-pub fn resolves(link: &str, look: &mut dyn FnMut(&str) -> Hop) -> bool {
+pub fn resolves(link: &str, look: &mut dyn FnMut(&str) -> PathEntry) -> bool {
     let (folder, name) = link.rsplit_once('/').unwrap_or(("", link));
     let (mut at, mut rest, mut links) = (folder.to_owned(), vec![name.to_owned()], 0);
     while let Some(name) = rest.pop() {
@@ -29,15 +29,15 @@ pub fn resolves(link: &str, look: &mut dyn FnMut(&str) -> Hop) -> bool {
             name => format!("{at}/{name}"),
         };
         match look(&next) {
-            Hop::Other => at = next,
-            Hop::Link(text) if links < LINKS_MAX => {
+            PathEntry::Other => at = next,
+            PathEntry::Link(text) if links < LINKS_MAX => {
                 links += 1;
                 if text.starts_with('/') {
                     at.clear();
                 }
                 rest.extend(text.rsplit('/').map(str::to_owned));
             }
-            Hop::Link(_) | Hop::Missing => return false,
+            PathEntry::Link(_) | PathEntry::Missing => return false,
         }
     }
     true
@@ -59,10 +59,10 @@ mod tests {
             ("link", false),
         ] {
             let mut look = |path: &str| match path {
-                "/top/link" => Hop::Link(text.to_owned()),
-                "/top/deep" => Hop::Link("/x/y".to_owned()),
-                "" | "/top" | "/x" | "/x/y" | "/x/y/file" => Hop::Other,
-                _ => Hop::Missing,
+                "/top/link" => PathEntry::Link(text.to_owned()),
+                "/top/deep" => PathEntry::Link("/x/y".to_owned()),
+                "" | "/top" | "/x" | "/x/y" | "/x/y/file" => PathEntry::Other,
+                _ => PathEntry::Missing,
             };
             assert_eq!(resolves("/top/link", &mut look), expected, "{text}");
         }

@@ -7,7 +7,7 @@ use crate::{excludes::Excludes, store::parent};
 
 /// Largest link list that is included in the options, except in a dry run. A longer one travels only as a file of the
 /// transfer, which receivers pass on to each other.
-pub const LINK_LIST_TOLD_BYTES_MAX: usize = 1024 * 1024;
+pub const INLINE_LINK_LIST_BYTES_MAX: usize = 1024 * 1024;
 
 /// The options for one transfer. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,14 +61,14 @@ pub struct TransferOptions {
 impl TransferOptions {
     /// These options as they are sent to a peer, by a node whose clock shows `now_ms`.
     #[must_use]
-    pub fn told(self, now_ms: i64) -> Self {
+    pub fn into_sent(self, now_ms: i64) -> Self {
         let age_ms = self.begun_ms.map(|begun_ms| now_ms.saturating_sub(begun_ms).max(0).unsigned_abs());
         Self { begun_ms: None, age_ms, ..self }
     }
 
-    /// The inverse of [`told`](Self::told): options from a peer, converted for a node whose clock shows `now_ms`.
+    /// The inverse of [`into_sent`](Self::into_sent): options from a peer, converted for a node whose clock shows `now_ms`.
     #[must_use]
-    pub fn heard(self, now_ms: i64) -> Self {
+    pub fn into_received(self, now_ms: i64) -> Self {
         Self { begun_ms: self.age_ms.map(|age_ms| now_ms.saturating_sub_unsigned(age_ms).max(0)), age_ms: None, ..self }
     }
 
@@ -112,12 +112,15 @@ mod tests {
     fn order_of_transfers_does_not_depend_on_their_senders_clocks() {
         let arrived = |begun_ms, senders_now_ms| {
             TransferOptions { begun_ms: Some(begun_ms), ..TransferOptions::default() }
-                .told(senders_now_ms)
-                .heard(5_000)
+                .into_sent(senders_now_ms)
+                .into_received(5_000)
                 .begun_ms
         };
         assert_eq!([arrived(900_000, 903_000), arrived(10, 20)], [Some(2_000), Some(4_990)]);
         assert_eq!(arrived(20, 10), Some(5_000), "the sender's clock was set back");
-        assert_eq!(TransferOptions { begun_ms: Some(1), ..TransferOptions::default() }.heard(5_000).begun_ms, None);
+        assert_eq!(
+            TransferOptions { begun_ms: Some(1), ..TransferOptions::default() }.into_received(5_000).begun_ms,
+            None
+        );
     }
 }

@@ -34,7 +34,7 @@ fn glance_agrees_with_single_looks_and_follows_no_link() {
     symlink("a", dir.path().join("p/link")).expect("links");
     let (store, paths) = (store(&dir), ["a/f", "link/f", "a/f", "a/none", "a/..", "../p/a/f", "b/f", "link", "a"]);
     let look = |path| store.status(&format!("p/{path}")).ok()?;
-    assert_eq!(store.glance("p", &paths), paths.map(look));
+    assert_eq!(store.status_batch("p", &paths), paths.map(look));
     assert_eq!(paths.into_iter().filter_map(look).count(), 5);
 }
 

@@ -428,7 +428,7 @@ impl Store for FsStore {
         Ok(self.status(path)?.map(|status| status.found))
     }
 
-    fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
+    fn status_batch(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
         in_parts(paths, STATS_PER_THREAD_MIN, |paths| {
             let mut last: Option<(&str, OwnedFd)> = None;
             let look = |&path| {

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use banyan_library::{
     Body, KnownReceiver, Names, REMEMBERED_S, ReceivedFolder, Sender, SignedRecord, Signer,
     manifest::PackageId,
-    transaction::{Cancel, TransactionError, Whereabouts},
+    transaction::{Cancel, HomeState, TransactionError},
     unpack::{Archives, Limits},
 };
 use banyan_system::{logging, state_file::StateFile};
@@ -53,7 +53,7 @@ impl Root {
 
     /// Records the name (*home*) of a fetched folder that has none on record. After a failure the next scan tries again. Blocks.
     pub(super) fn record_home(&self, folder: &str) {
-        if matches!(self.library.whereabouts(folder), Ok(Some(Whereabouts::Unrecorded)))
+        if matches!(self.library.home_state(folder), Ok(Some(HomeState::Unrecorded)))
             && let Err(error) = self.library.record_home(folder)
         {
             logging::debug!(folder, %error, "cannot record the name of a fetched folder");

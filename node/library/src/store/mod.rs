@@ -24,7 +24,7 @@ pub use ops::{
     ReadAt, TREE_DEPTH_MAX, create_dirs, keeps_modes, path_of, read_all, remove_tree, replace_file, sync_dirs,
     sync_tree, write_new,
 };
-pub(crate) use ops::{SYNC_BATCH, glance, is_zero, parent, read_if_valid, stretches, walk};
+pub(crate) use ops::{SYNC_BATCH, data_ranges, is_zero, parent, read_if_valid, status_batch, walk};
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;
@@ -326,7 +326,7 @@ pub trait Store {
 
     /// A batched `stat`: the status of many `paths` below `dir`, faster than one by one if they are sorted. This is only
     /// an optimisation: the result may be incomplete, and the caller must look up the remaining paths itself.
-    fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
+    fn status_batch(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
         let _ = (dir, paths);
         Vec::new()
     }

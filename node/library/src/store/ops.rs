@@ -24,8 +24,8 @@ pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(4096).all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)
 }
 
-/// The stretches of `bytes` that have to be written to a sparse file. Between them are holes of 32 KiB or more.
-pub fn stretches(bytes: &[u8]) -> Vec<Range<usize>> {
+/// The ranges of `bytes` that have to be written to a sparse file. Between them are holes of 32 KiB or more.
+pub fn data_ranges(bytes: &[u8]) -> Vec<Range<usize>> {
     const BLOCK_BYTES: usize = 4096;
     // Shorter holes would cut a file into more extents than the saved space is worth.
     const HOLE_BYTES_MIN: usize = 32 * 1024;
@@ -46,13 +46,13 @@ pub(crate) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
-/// The result of [`Store::glance`] for each of `paths`, followed by `None` without end.
-pub(crate) fn glance<'a, S: Store>(
+/// The result of [`Store::status_batch`] for each of `paths`, followed by `None` without end.
+pub(crate) fn status_batch<'a, S: Store>(
     store: &S,
     dir: &str,
     paths: impl IntoIterator<Item = &'a str>,
 ) -> std::iter::Chain<std::vec::IntoIter<Option<Status>>, std::iter::Repeat<Option<Status>>> {
-    store.glance(dir, &paths.into_iter().collect::<Vec<_>>()).into_iter().chain(std::iter::repeat(None))
+    store.status_batch(dir, &paths.into_iter().collect::<Vec<_>>()).into_iter().chain(std::iter::repeat(None))
 }
 
 /// Creates a folder and any missing parents. The new folders are not durable until [`sync_dirs`] is called.

@@ -14,7 +14,7 @@ pub const HOME: &str = ".banyan-home";
 
 /// Whether a folder with this library's marker still has the name under which it was put in place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whereabouts {
+pub enum HomeState {
     /// The folder has the name that the library gave it.
     AtHome,
     /// The folder was copied or renamed, and is the user's.
@@ -30,27 +30,27 @@ pub(super) fn write<S: Store>(store: &S, dir: &str, name: &str) -> Result<(), St
     write_new(store, &path, name.as_bytes())
 }
 
-/// The whereabouts of `dir`, which is a package's folder or its `local/`. A damaged record counts as another name.
-pub(super) fn whereabouts<S: Store>(store: &S, dir: &str) -> Result<Whereabouts, StoreError> {
+/// The home state of `dir`, which is a package's folder or its `local/`. A damaged record counts as another name.
+pub(super) fn home_state<S: Store>(store: &S, dir: &str) -> Result<HomeState, StoreError> {
     let home = match read_all(store, &path_of(dir, HOME), PART_BYTES_MAX as u64) {
-        Ok(None) => return Ok(Whereabouts::Unrecorded),
-        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => return Ok(Whereabouts::Moved),
+        Ok(None) => return Ok(HomeState::Unrecorded),
+        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => return Ok(HomeState::Moved),
         home => home?.and_then(|home| String::from_utf8(home).ok()).unwrap_or_default(),
     };
     let name = dir.split('/').next().unwrap_or(dir);
     // Some disks list a name in another case or Unicode composition than it was created with.
     let is_home = home == name || (fold(&home) == fold(name) && store.metadata(&home)? == store.metadata(name)?);
-    Ok(if is_home { Whereabouts::AtHome } else { Whereabouts::Moved })
+    Ok(if is_home { HomeState::AtHome } else { HomeState::Moved })
 }
 
 impl<S: Store> Library<S> {
-    /// The whereabouts of the folder `name`. `None` if it has no marker of this library.
+    /// The home state of the folder `name`. `None` if it has no marker of this library.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    pub fn whereabouts(&self, name: &str) -> Result<Option<Whereabouts>, TransactionError> {
+    pub fn home_state(&self, name: &str) -> Result<Option<HomeState>, TransactionError> {
         layout::check_name(name)?;
         let marker = layout::read_marker(&self.store, self.id, name, PACKAGE_MARKER)?;
-        Ok(marker.map(|_| whereabouts(&self.store, name)).transpose()?)
+        Ok(marker.map(|_| home_state(&self.store, name)).transpose()?)
     }
 }

@@ -11,8 +11,8 @@ use crate::{
     cbor,
     scan::index::TICK_NS,
     store::{
-        Access, Kind, Metadata, Status, Store, StoreError, glance, path_of, read_if_valid, remove_tree, replace_file,
-        write_new,
+        Access, Kind, Metadata, Status, Store, StoreError, path_of, read_if_valid, remove_tree, replace_file,
+        status_batch, write_new,
     },
     unpack::Unpacked,
     version_file::VERSION_FILE,
@@ -146,7 +146,7 @@ pub(super) fn create<S: Store>(
     files: impl IntoIterator<Item = Unpacked>,
 ) -> Result<(), StoreError> {
     let files: Vec<Unpacked> = files.into_iter().collect();
-    let seen = glance(store, dir, files.iter().map(|file| file.path.as_str()));
+    let seen = status_batch(store, dir, files.iter().map(|file| file.path.as_str()));
     let written = |(file, seen): (Unpacked, Option<Status>)| {
         let metadata = match seen {
             Some(seen) => Some(seen.found),
@@ -265,7 +265,7 @@ impl<S: Store> Library<S> {
     ) -> Result<Audit, TransactionError> {
         let (mut audit, mut learned) = (Audit::default(), Vec::new());
         let by_times = files.iter().filter(|_| depth == Depth::Times).map(|written| written.file.path.as_str());
-        for ((index, written), seen) in files.iter().enumerate().zip(glance(&self.store, dir, by_times)) {
+        for ((index, written), seen) in files.iter().enumerate().zip(status_batch(&self.store, dir, by_times)) {
             let name = written.file.path.as_str();
             if !progress(0) {
                 return Err(TransactionError::Cancelled);

@@ -79,7 +79,7 @@ pub use layout::{INSTALLED_DIR, LibraryId, OWN_DIR};
 pub use legacy::rebuild_manifest;
 pub use recovery::{Recovered, Recovery};
 pub use {
-    home::{HOME, Whereabouts},
+    home::{HOME, HomeState},
     inventory::{Audit, Depth, modified_ns},
     layout::{INSTALLED_MARKER, OWNER, PACKAGE_MARKER},
     receipt::Receipt,
@@ -279,7 +279,7 @@ impl<S: Store> Library<S> {
     /// The package named by this library's `marker` in `dir`. `None` also if the folder was copied or renamed.
     fn marker(&self, dir: &str, marker: &str) -> Result<Option<PackageId>, TransactionError> {
         let Some(package) = layout::read_marker(&self.store, self.id, dir, marker)? else { return Ok(None) };
-        Ok((home::whereabouts(&self.store, dir)? != Whereabouts::Moved).then_some(package))
+        Ok((home::home_state(&self.store, dir)? != HomeState::Moved).then_some(package))
     }
 
     fn is_complete(&self, dir: &str) -> Result<bool, StoreError> {

@@ -44,7 +44,7 @@ pub enum BeforePlan {
     /// Delete the unfinished download.
     Abandon,
     /// Finish the transfer now, if the received folder lacks at most its modes and modification times.
-    TouchUp,
+    ApplyMetadata,
 }
 
 /// The disk space that a transfer needs and has, in bytes.
@@ -75,7 +75,7 @@ pub struct SpaceDemand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     /// Carry out the removals, to free space.
-    ClearAway,
+    RemoveInAdvance,
     /// Download and commit all files but the unfetched ones.
     Fetch,
     /// The files fit in no order: (bytes needed, bytes available).
@@ -103,7 +103,7 @@ impl ReceiverState {
     pub fn open(&self, download: PausedDownload) -> BeforePlan {
         match download {
             PausedDownload::Elsewhere => BeforePlan::Abandon,
-            PausedDownload::Nowhere if !self.has_begun() => BeforePlan::TouchUp,
+            PausedDownload::Nowhere if !self.has_begun() => BeforePlan::ApplyMetadata,
             PausedDownload::Nowhere | PausedDownload::Here => BeforePlan::Plan,
         }
     }
@@ -128,7 +128,7 @@ impl ReceiverState {
         let removed = if self.has_cleared { None } else { removed };
         let free = space.free + removed.unwrap_or(0);
         match deferred(needs, free, space.margin) {
-            Some(_) if removed.is_some() => return Work::ClearAway,
+            Some(_) if removed.is_some() => return Work::RemoveInAdvance,
             Some(later) => unfetched.deferred.extend(later),
             None if space.whole <= space.free || space.is_resumed => {}
             None => return Work::NoRoom(needed, free),

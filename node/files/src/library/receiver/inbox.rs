@@ -14,12 +14,12 @@ use std::{
 use banyan_library::{
     ReceivedFolder,
     attributes::Attributes,
+    data_ranges,
     manifest::FileEntry,
     old_name,
     path::{PART_BYTES_MAX, PackagePath},
     piece::{Hash, PIECE_BYTES},
     store::{Access, Store, StoreError},
-    stretches,
 };
 use banyan_system::{
     lock,
@@ -328,9 +328,9 @@ impl<'a> Sent<'a> {
         for offset in (0..self.entry.size).step_by(buffer.len()) {
             let piece = &mut buffer[..(self.entry.size - offset).min(PIECE_BYTES.into()) as usize];
             from.read(offset, piece).filter(|()| keep_going()).ok_or(io::ErrorKind::UnexpectedEof)?;
-            for stretch in stretches(piece) {
-                copy.seek(SeekFrom::Start(offset + stretch.start as u64))?;
-                copy.write_all(&piece[stretch])?;
+            for range in data_ranges(piece) {
+                copy.seek(SeekFrom::Start(offset + range.start as u64))?;
+                copy.write_all(&piece[range])?;
             }
         }
         copy.set_len(self.entry.size)?;

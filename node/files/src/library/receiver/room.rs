@@ -39,8 +39,8 @@ pub(super) fn refuse(
     // Round in opposite directions, so that the space never seems to suffice.
     let (needed, free) = (needed.div_ceil(1_000_000), free / 1_000_000);
     let mut text = format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display());
-    if let (attic, bytes @ 1_000_000..) = root.library.attic() {
-        text += &format!("; old copies take {} MB in {attic} there", bytes / 1_000_000);
+    if let (backup_folder, bytes @ 1_000_000..) = root.library.backup_folder() {
+        text += &format!("; old copies take {} MB in {backup_folder} there", bytes / 1_000_000);
     }
     Err(LibraryError::DiskFull(text))
 }

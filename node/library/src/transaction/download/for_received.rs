@@ -10,7 +10,7 @@ use crate::{
     store::{Kind, Store, create_dirs, parent, path_of, read_all, walk},
     transaction::{
         Area, Library, TransactionError, Work, layout,
-        received::{Applied, FolderLocation, Made, Unfetched, Update, staging::stage_folders},
+        received::{Applied, FolderLocation, GeneratedFiles, Unfetched, Update, staging::stage_folders},
     },
     version_file::VERSION_FILE_BYTES_MAX,
 };
@@ -105,7 +105,7 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// Pieces are missing, or the disk fails.
-    pub fn seal(&mut self) -> Result<Made, TransactionError> {
+    pub fn seal(&mut self) -> Result<GeneratedFiles, TransactionError> {
         let missing = self.manifest.piece_count() - self.have.count();
         if missing > 0 {
             return Err(TransactionError::Incomplete(missing));
@@ -118,7 +118,7 @@ impl<S: Store> Download<S> {
         self.sync_dirs()?;
         let read =
             |path, bytes_max: usize| read_all(self.store(), &path_of(&self.work.fresh(), path), bytes_max as u64);
-        Ok(Made {
+        Ok(GeneratedFiles {
             version_file: read(layout::STAGED_VERSION_FILE, VERSION_FILE_BYTES_MAX)?.unwrap_or_default(),
             link_list: read(LINK_LIST, LINK_LIST_BYTES_MAX)?.unwrap_or_default(),
         })

@@ -421,7 +421,7 @@ impl<S: Store> Download<S> {
         }
         let files = (0..self.manifest.files().len()).map(|file| self.staged(file));
         self.claim.library.remove_stale_links(&self.work, files)?;
-        let (mut last_dir, mut unheld) = (String::new(), Listing::default());
+        let (mut last_dir, mut refused_names) = (String::new(), Listing::default());
         for (index, entry) in self.manifest.files().iter().enumerate() {
             let path = self.staged(index);
             if self.in_place.contains(&index) {
@@ -438,7 +438,7 @@ impl<S: Store> Download<S> {
                 match create_dirs(store, &last_dir) {
                     Err(StoreError::Name(_)) => {
                         last_dir.clear();
-                        unheld.push_fault(entry.path.as_str());
+                        refused_names.push_fault(entry.path.as_str());
                         continue;
                     }
                     made => made?,
@@ -467,7 +467,7 @@ impl<S: Store> Download<S> {
             self.unsynced.insert(index);
             let file = match store.open(&path, if metadata.is_some() { Access::Write } else { Access::Create }) {
                 Err(StoreError::Name(_)) => {
-                    unheld.push_fault(entry.path.as_str());
+                    refused_names.push_fault(entry.path.as_str());
                     continue;
                 }
                 file => file?,
@@ -479,8 +479,8 @@ impl<S: Store> Download<S> {
             }
             store.set_executable(&file, entry.mode == MODE_PROGRAM)?;
         }
-        if unheld != Listing::default() {
-            return Err(StoreError::Name(unheld.to_string()).into());
+        if refused_names != Listing::default() {
+            return Err(StoreError::Name(refused_names.to_string()).into());
         }
         self.sync_dirs()?;
         // Compact the journal into one record. This also drops a partly written last record.

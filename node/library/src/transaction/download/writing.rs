@@ -10,7 +10,7 @@ use crate::{
     journal,
     manifest::{MODE_PROGRAM, Manifest, PackageId},
     piece::{self, Location, PIECE_BYTES, Piece, PieceError},
-    store::{Access, Kind, SYNC_BATCH, Store, StoreError, parent, stretches},
+    store::{Access, Kind, SYNC_BATCH, Store, StoreError, data_ranges, parent},
     transaction::{Library, TransactionError},
 };
 
@@ -94,9 +94,9 @@ impl<S: Store, B: AsRef<[u8]>> PieceWrite<S, B> {
         let (mut offset, mut written_to) = (at.offset, at.offset);
         for part in parts.iter().map(AsRef::as_ref) {
             // Files start out sparse and only this piece is written to this range, so zeros need not be written.
-            for stretch in stretches(part) {
-                written_to = offset + stretch.end as u64;
-                store.write_at(&file, offset + stretch.start as u64, &part[stretch])?;
+            for range in data_ranges(part) {
+                written_to = offset + range.end as u64;
+                store.write_at(&file, offset + range.start as u64, &part[range])?;
             }
             offset += part.len() as u64;
         }

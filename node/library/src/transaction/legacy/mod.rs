@@ -19,7 +19,7 @@ use std::{collections::BTreeSet, sync::Arc};
 pub use self::rebuild::rebuild_manifest;
 pub(super) use self::senders::is_version_file;
 use super::{
-    Cancel, HOME, Library, TransactionError, Whereabouts,
+    Cancel, HOME, HomeState, Library, TransactionError,
     inventory::{self, Written},
     layout,
 };
@@ -69,7 +69,7 @@ impl<S: Store> Library<S> {
     /// The package is busy, the library is read-only, or the disk fails.
     pub fn record_home(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a check")?;
-        if self.whereabouts(name)? == Some(Whereabouts::Unrecorded) {
+        if self.home_state(name)? == Some(HomeState::Unrecorded) {
             replace_file(&self.store, &path_of(name, HOME), name.as_bytes())?;
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::{
         HOME, Library, PACKAGE_MARKER, TransactionError,
         inventory::{self, INVENTORY},
         receipt::RECEIPT,
-        received::{Entry, FolderLocation, Made, ReceivedFolder, Stamp, tree},
+        received::{Entry, FolderLocation, GeneratedFiles, ReceivedFolder, Stamp, tree},
     },
     version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
@@ -32,7 +32,7 @@ impl<S: Store> Library<S> {
     pub fn former_received(&self, name: &str) -> Result<Option<ReceivedFolder>, TransactionError> {
         let Some(receipt) = self.owned(name)?.and(self.receipt(name)?) else { return Ok(None) };
         let location = FolderLocation { top: name.to_owned(), inner: String::new() };
-        let mut made = Made::default();
+        let mut made = GeneratedFiles::default();
         for (path, bytes) in [(VERSION_FILE, &mut made.version_file), (LINK_LIST, &mut made.link_list)] {
             let read = read_all(&self.store, &path_of(name, path), LINK_LIST_BYTES_MAX as u64).ok().flatten();
             let sent = receipt.manifest.files().iter().find(|file| file.path.as_str() == path);
@@ -44,7 +44,7 @@ impl<S: Store> Library<S> {
         let trusted = written.iter().filter(|it| it.differed_ns != Some(it.modified_ns));
         // The inventory has no ctimes, so it cannot rule out an edit that has kept size and date.
         let stamps: BTreeMap<_, _> =
-            trusted.map(|it| (&it.file.path, Stamp(it.file.size, it.modified_ns, 0, 0).doubted())).collect();
+            trusted.map(|it| (&it.file.path, Stamp(it.file.size, it.modified_ns, 0, 0).unverified())).collect();
         let mut entries = BTreeMap::new();
         for (path, wanted) in tree.wanted {
             let stamp = wanted.file.and_then(|file| stamps.get(&receipt.manifest.files()[file].path).copied());

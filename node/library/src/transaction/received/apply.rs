@@ -12,19 +12,19 @@ use serde_bytes::ByteBuf;
 
 use super::{
     Effects, Entry, Library, RECORD_BYTES_MAX, ReceivedFolder, Stamp, TransactionError, Update,
-    effects::Tally,
+    effects::StepResults,
     old_copies,
     plan::{Replaces, Steps},
     survey::{check_comparable, is_folder_at},
-    tree::{self, Rights, Tree, Wanted},
+    tree::{self, Permissions, Tree, Wanted},
 };
 use crate::{
     changes::Item,
     link_list::LINKS_DIR,
     piece::PIECE_BYTES,
     store::{
-        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, glance, parent, path_of, read_all, remove_tree,
-        replace_file, stretches,
+        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, data_ranges, parent, path_of, read_all,
+        remove_tree, replace_file, status_batch,
     },
     transaction::{Work, inventory, layout::STAGED_VERSION_FILE, legacy, modified_ns},
     version_file::VERSION_FILE,
@@ -51,13 +51,13 @@ pub(super) struct Run<'a, S> {
     pub(super) tree: &'a Tree,
     /// Whether an earlier attempt may have done some of the steps.
     pub(super) again: bool,
-    pub(super) tally: Tally,
+    pub(super) results: StepResults,
     /// The inodes that the steps have touched, which has changed their ctimes.
-    pub(super) stirred: BTreeSet<u64>,
+    pub(super) changed_inodes: BTreeSet<u64>,
     /// The folders of the store whose names have changed since the last sync.
     pub(super) unsynced: BTreeSet<String>,
     /// The store paths of the old copies (backups of users' files) that this attempt has made, by their former paths.
-    pub(super) asides: BTreeMap<String, String>,
+    pub(super) backups: BTreeMap<String, String>,
 }
 
 impl<S: Store> Library<S> {
@@ -65,7 +65,7 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    pub fn touch_up(&self, update: Update) -> Result<Applied, TransactionError> {
+    pub fn apply_metadata(&self, update: Update) -> Result<Applied, TransactionError> {
         let Update { received, tree, steps, is_recorded, .. } = update;
         let mut run = Run::new(&self.store, received, &tree, false);
         run.settle(&steps)?;
@@ -131,10 +131,10 @@ impl<S: Store> Library<S> {
             }
         }
         let new = work.fresh();
-        let glanced = glance(&self.store, &new, staged.iter().map(|(_, path)| *path).collect::<Vec<_>>());
-        for ((entry, path), glanced) in staged.into_iter().zip(glanced) {
-            let seen = match glanced {
-                Some(_) => glanced,
+        let batched = status_batch(&self.store, &new, staged.iter().map(|(_, path)| *path).collect::<Vec<_>>());
+        for ((entry, path), batched) in staged.into_iter().zip(batched) {
+            let seen = match batched {
+                Some(_) => batched,
                 None => self.store.status(&path_of(&new, path))?,
             };
             entry.stamp = seen.as_ref().map(Stamp::of);
@@ -148,7 +148,7 @@ impl<S: Store> Library<S> {
         run.open_folders(steps);
         if steps.has_markers {
             let removed = run.remove_markers(steps);
-            run.tally.note("", removed);
+            run.results.note("", removed);
         }
         run.put_all(work, steps)?;
         run.remove_all(steps);
@@ -207,27 +207,27 @@ impl<'a, S: Store> Run<'a, S> {
             received,
             tree,
             again,
-            tally: Tally::default(),
-            stirred: BTreeSet::new(),
+            results: StepResults::default(),
+            changed_inodes: BTreeSet::new(),
             unsynced: BTreeSet::new(),
-            asides: BTreeMap::new(),
+            backups: BTreeMap::new(),
         }
     }
 
     /// Counts what `steps` have done, and saves that in the record: the sender may not ask for it until after a restart.
     fn end(mut self, steps: &Steps) -> Applied {
-        let changes = self.tally.count(&steps.planned, steps.kept);
+        let changes = self.results.count(&steps.planned, steps.kept);
         if let Some(attributes) = &mut self.received.receipt.attributes {
             attributes.changes = Some(changes);
         }
-        Applied { received: self.received, effects: self.tally.into_effects(changes, steps) }
+        Applied { received: self.received, effects: self.results.into_effects(changes, steps) }
     }
 
     /// Carries out the puts: the steps that add or replace a path. Each [stage](Steps::stages) is durable before the next begins.
     fn put_all(&mut self, work: &Work, steps: &Steps) -> Result<(), StoreError> {
         let tree = self.tree;
         let mut above = parent(&self.received.location.top);
-        self.tally.note("", create_dirs(self.store, above));
+        self.results.note("", create_dirs(self.store, above));
         while !above.is_empty() {
             above = parent(above);
             self.unsynced.insert(above.to_owned());
@@ -241,15 +241,15 @@ impl<'a, S: Store> Run<'a, S> {
                 Ok(has_moved) if has_moved || (!path.is_empty() && moved.contains(parent(path))) => {
                     moved.insert(path);
                 }
-                put => drop(self.tally.note(path, put.map(drop))),
+                put => drop(self.results.note(path, put.map(drop))),
             }
         }
         self.sync()?;
         for stage in later.into_iter().filter(|stage| !stage.is_empty()) {
             for (path, replaces) in stage {
-                let has_arrived = !self.tally.hold(path, steps) && {
+                let has_arrived = !self.results.hold(path, steps) && {
                     let put = self.put(work, path, replaces, moved.contains(parent(path)));
-                    self.tally.note(path, put)
+                    self.results.note(path, put)
                 };
                 if !has_arrived {
                     match replaces {
@@ -315,7 +315,7 @@ impl<'a, S: Store> Run<'a, S> {
 
     /// Removes the group and other permissions at `place` that `wanted` does not grant.
     fn close(&self, place: &str, wanted: &Wanted) -> Result<(), StoreError> {
-        self.store.restrict(place, wanted.rights.applied_to(0o777))
+        self.store.restrict(place, wanted.permissions.applied_to(0o777))
     }
 
     /// Puts the file or link at `path`. `has_moved` says that its folder has come from `new/`.
@@ -345,7 +345,7 @@ impl<'a, S: Store> Run<'a, S> {
                 return Ok(());
             }
             (Item::Link(text), _) => store.symbolic_link(text, at)?,
-            (_, Some(first)) if !self.tally.failed.contains(first) => {
+            (_, Some(first)) if !self.results.failed.contains(first) => {
                 let first = self.received.location.place(first);
                 if found.is_some_and(|found| found.inode != 0 || self.again) && store.metadata(&first)? == found {
                     return Ok(());
@@ -406,7 +406,7 @@ impl<'a, S: Store> Run<'a, S> {
     /// As [`write_copy`], but replaces what a crash has left at `to`, and leaves nothing there after a failure.
     fn copy(&self, from: (&str, &Metadata), to: &str, wanted: &Wanted) -> Result<Option<Stamp>, StoreError> {
         remove_tree(self.store, to)?;
-        write_copy(self.store, from, to, wanted.rights).inspect_err(|_| drop(remove_tree(self.store, to)))
+        write_copy(self.store, from, to, wanted.permissions).inspect_err(|_| drop(remove_tree(self.store, to)))
     }
 
     /// Renames `beside` to `path`, or else removes it.
@@ -432,7 +432,7 @@ impl<'a, S: Store> Run<'a, S> {
             }
             Replaces::Any(_) => true,
         };
-        self.stirred.insert(found.inode);
+        self.changed_inodes.insert(found.inode);
         if may_go || (self.again && self.has_content(&place, &found, &self.tree.wanted[path].item)) {
             return Ok(());
         }
@@ -447,7 +447,7 @@ impl<'a, S: Store> Run<'a, S> {
     /// Whether `seen`, which is at `place`, is still the file or link that the plan has found as `entry`.
     pub(super) fn is_still(&self, place: &str, seen: &Status, entry: &Entry) -> bool {
         match entry.stamp {
-            Some(stamp) if stamp.vouches_for(seen) => true,
+            Some(stamp) if stamp.proves_unchanged(seen) => true,
             // The ctime has changed, by an edit or by a step on another hard link to the file.
             Some(stamp) if stamp.fits(&seen.found) => {
                 seen.found.kind == Kind::Other || self.has_content(place, &seen.found, &entry.item)
@@ -472,8 +472,8 @@ impl<'a, S: Store> Run<'a, S> {
     fn set_aside_by(&mut self, path: &str, name: old_copies::Naming<'_>) -> Result<(), StoreError> {
         let place = self.received.location.place(path);
         let aside = old_copies::set_aside(self.store, (&self.received.location, self.tree), path, name)?;
-        self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
-        self.asides.insert(path.to_owned(), aside);
+        self.results.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
+        self.backups.insert(path.to_owned(), aside);
         self.store.sync_dir(parent(&place))
     }
 }
@@ -483,10 +483,10 @@ pub(super) fn write_copy<S: Store>(
     store: &S,
     (from, found): (&str, &Metadata),
     to: &str,
-    rights: Rights,
+    permissions: Permissions,
 ) -> Result<Option<Stamp>, StoreError> {
     let (original, copy) = (store.open(from, Access::Read)?, store.open(to, Access::Create)?);
-    store.restrict(to, rights.applied_to(0o777))?;
+    store.restrict(to, permissions.applied_to(0o777))?;
     let mut buffer = vec![0; found.size.min(PIECE_BYTES.into()) as usize];
     let mut offset = 0;
     while offset < found.size {
@@ -494,8 +494,8 @@ pub(super) fn write_copy<S: Store>(
         if read == 0 {
             return Err(StoreError::from_io(from, io::ErrorKind::UnexpectedEof.into()));
         }
-        for stretch in stretches(&buffer[..read]) {
-            store.write_at(&copy, offset + stretch.start as u64, &buffer[stretch])?;
+        for range in data_ranges(&buffer[..read]) {
+            store.write_at(&copy, offset + range.start as u64, &buffer[range])?;
         }
         offset += read as u64;
     }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, io};
 
 use super::{
-    Inner, Library, ReceivedFolder, Stamp, Survey, TransactionError, inner_folder_of,
-    survey::{Look, see, see_all},
+    HashCache, InnerFolders, Library, ReceivedFolder, Stamp, TransactionError, inner_folder_of,
+    survey::{Inspector, stat, stat_all},
 };
 use crate::{
     changes::Item,
@@ -21,7 +21,7 @@ impl ReceivedFolder {
 
 impl Audit {
     /// Counts what differs within the `inner` received folders as edited, since it is on their records.
-    pub fn excuse_parts(&mut self, inner: &Inner) {
+    pub fn excuse_parts(&mut self, inner: &InnerFolders) {
         let tops: BTreeSet<String> = inner.keys().cloned().collect();
         let is_in_part = |path: &mut String| inner_folder_of(&tops, path).is_some();
         self.edited.extend(self.missing.extract_if(.., is_in_part));
@@ -37,7 +37,8 @@ impl<S: Store> Library<S> {
     pub fn audit_received(&self, received: &ReceivedFolder) -> Result<Audit, TransactionError> {
         let (files, paths) = received.files();
         let mut audit = Audit::default();
-        for ((file, path), seen) in files.into_iter().zip(&paths).zip(see_all(&self.store, &received.location, &paths)?)
+        for ((file, path), seen) in
+            files.into_iter().zip(&paths).zip(stat_all(&self.store, &received.location, &paths)?)
         {
             match seen {
                 None => audit.missing.push(received.location.shown(path)),
@@ -60,16 +61,17 @@ impl<S: Store> Library<S> {
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<ReceivedFolder, TransactionError> {
         let (files, paths) = received.files();
-        let seen = see_all(&self.store, &received.location, &paths)?;
-        let survey = &mut Survey::default();
-        let mut look = Look { store: &self.store, location: &received.location, earlier: None, survey, progress };
+        let seen = stat_all(&self.store, &received.location, &paths)?;
+        let cache = &mut HashCache::default();
+        let mut inspector =
+            Inspector { store: &self.store, location: &received.location, earlier: None, cache, progress };
         let mut verified = received.clone();
         for ((file, path), seen) in files.into_iter().zip(paths).zip(seen) {
             let sent = &received.receipt.manifest.files()[file];
             let item = Item::File(sent.size, sent.root);
             let (Some(seen), Some(entry)) = (seen, verified.entries.get_mut(path)) else { continue };
             if entry.item == item {
-                entry.stamp = look.holds(path, &seen, &item)?.then(|| Stamp::of(&seen));
+                entry.stamp = inspector.holds(path, &seen, &item)?.then(|| Stamp::of(&seen));
             }
         }
         if verified.entries != received.entries && self.read_only.is_none() {
@@ -87,7 +89,7 @@ impl<S: Store> Library<S> {
         let mut noted = received.clone();
         for (path, entry) in &mut noted.entries {
             if let Some(stamp) = &mut entry.stamp
-                && let Some(seen) = see(&self.store, &received.location.place(path))?
+                && let Some(seen) = stat(&self.store, &received.location.place(path))?
                 && stamp.fits(&seen.found)
             {
                 *stamp = Stamp::of(&seen);
@@ -102,7 +104,11 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The library is read-only, or the disk fails. The record then stays.
-    pub fn remove_received(&self, received: &ReceivedFolder, inner: &Inner) -> Result<Listing, TransactionError> {
+    pub fn remove_received(
+        &self,
+        received: &ReceivedFolder,
+        inner: &InnerFolders,
+    ) -> Result<Listing, TransactionError> {
         if let Some(reason) = &self.read_only {
             return Err(TransactionError::ReadOnly(reason.clone()));
         }
@@ -111,7 +117,7 @@ impl<S: Store> Library<S> {
         let own = received.entries.iter().filter(|(path, _)| inner_folder_of(&inner, path).is_none());
         let mut read_only = Vec::new();
         for (path, _) in own.clone().filter(|(_, entry)| entry.item == Item::Folder) {
-            if let Some(Status { found, mode: Some(mode), .. }) = see(store, &location.place(path))?
+            if let Some(Status { found, mode: Some(mode), .. }) = stat(store, &location.place(path))?
                 && found.kind == Kind::Dir
                 && mode & 0o700 != 0o700
             {
@@ -119,12 +125,12 @@ impl<S: Store> Library<S> {
                 read_only.push((location.place(path), mode));
             }
         }
-        let survey = &mut Survey::default();
-        let mut look = Look { store, location, earlier: Some(received), survey, progress: &mut |_| true };
+        let cache = &mut HashCache::default();
+        let mut inspector = Inspector { store, location, earlier: Some(received), cache, progress: &mut |_| true };
         for (path, entry) in own.rev() {
             let place = location.place(path);
-            let Some(seen) = see(store, &place)? else { continue };
-            if !look.surely_holds(path, &seen, &entry.item)? {
+            let Some(seen) = stat(store, &place)? else { continue };
+            if !inspector.surely_holds(path, &seen, &entry.item)? {
                 continue;
             }
             if seen.found.kind != Kind::Dir {
@@ -143,7 +149,7 @@ impl<S: Store> Library<S> {
             }
         }
         let mut left = Listing::default();
-        match see(store, &location.top)? {
+        match stat(store, &location.top)? {
             Some(top) if top.found.kind == Kind::Dir => {
                 left.extend(store.list(&location.top)?.into_iter().map(|entry| entry.name));
             }

@@ -84,7 +84,7 @@ pub(super) struct Planned {
 
 /// The steps that have not gone as planned.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct StepResults {
     /// The paths with a fault.
     pub(super) failed: BTreeSet<String>,
     /// The paths that were to be removed, but stay because of a fault or of the user's changes.
@@ -113,7 +113,7 @@ impl Planned {
     }
 }
 
-impl Tally {
+impl StepResults {
     /// Notes the failure of a step at `path`, if it has failed. Returns whether it has succeeded.
     pub(super) fn note(&mut self, path: &str, result: Result<(), StoreError>) -> bool {
         let Err(error) = result else { return true };

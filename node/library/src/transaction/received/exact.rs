@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Entry, TransactionError, inner_folder_of, plan::Planner, removals::is_spared, survey::see};
+use super::{Entry, TransactionError, inner_folder_of, plan::Planner, removals::is_spared, survey::stat};
 use crate::{
     changes::Item,
     link_list::is_taken,
@@ -30,7 +30,7 @@ impl<S: Store> Planner<'_, S> {
             return Ok(());
         }
         self.steps.is_exact = true;
-        let (tree, top) = (self.tree, self.look.location.path(source).unwrap_or_default());
+        let (tree, top) = (self.tree, self.inspector.location.path(source).unwrap_or_default());
         let Some(seen) = self.seen.get(top).copied() else { return Ok(()) };
         let search = Search {
             source,
@@ -51,7 +51,7 @@ impl<S: Store> Planner<'_, S> {
         if is_wanted.is_none()
             && (is_marker
                 || inner_folder_of(self.inner, path).is_some()
-                || is_spared(self.look.location, (self.options, search.source), path, is_folder))
+                || is_spared(self.inspector.location, (self.options, search.source), path, is_folder))
         {
             return Ok(false);
         }
@@ -67,8 +67,8 @@ impl<S: Store> Planner<'_, S> {
 
     /// Searches the folder `path`. Returns whether all its contents are removed.
     fn search_folder(&mut self, search: &Search<'_>, path: &str) -> Result<bool, TransactionError> {
-        let (store, place) = (self.look.store, self.look.location.place(path));
-        if !(self.look.progress)(0) {
+        let (store, place) = (self.inspector.store, self.inspector.location.place(path));
+        if !(self.inspector.progress)(0) {
             return Err(TransactionError::Cancelled);
         }
         if place.split('/').count() > TREE_DEPTH_MAX {
@@ -93,7 +93,7 @@ impl<S: Store> Planner<'_, S> {
             }
             let seen = match self.seen.get(inner) {
                 Some(seen) => Some(*seen),
-                None => see(store, &self.look.location.place(inner))?,
+                None => stat(store, &self.inspector.location.place(inner))?,
             };
             if let Some(seen) = seen {
                 is_emptied &= self.search(search, inner, &seen)?;
@@ -104,7 +104,7 @@ impl<S: Store> Planner<'_, S> {
 
     fn plan_unsent(&mut self, path: &str, seen: &Status) -> Result<(), TransactionError> {
         if self.steps.unsent.len() == FILES_MAX {
-            let top = self.look.location.top.clone();
+            let top = self.inspector.location.top.clone();
             return Err(StoreError::TooMuch(top, FILES_MAX as u64, "files to remove").into());
         }
         // Its content does not matter, so it is not read.

@@ -24,8 +24,8 @@ impl<S: Store> Planner<'_, S> {
             };
             let group = model.and_then(|model| model.group);
             if let (Some(group), Some(folder)) = (group, folder)
-                && wanted.rights.applied_to(0o644) & 0o044 == 0o040
-                && !self.look.store.can_give_group(&self.look.location.place(folder), group)
+                && wanted.permissions.applied_to(0o644) & 0o044 == 0o040
+                && !self.inspector.store.can_give_group(&self.inspector.location.place(folder), group)
             {
                 closed.push(path.clone());
             }

@@ -5,26 +5,26 @@
 //! folder is the user's. A received folder is identified by its path: any sender can update it, or one of its [`parts`].
 //!
 //! An update has three stages:
-//! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
+//! 1. The [`HashCache`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
 //! 2. [`Library::plan`] compares the transfer with the record and the disk, and lists the steps. It changes nothing.
 //! 3. The commit writes the plan into the work folder, carries out its steps, and replaces the record. Each step can be
 //!    repeated, so recovery carries out the whole plan again.
 //!
-//! If disk space is short, [`Library::clear_away`] comes first. Several such updates follow, and each defers some files.
+//! If disk space is short, [`Library::remove_in_advance`] comes first. Several such updates follow, and each defers some files.
 
 mod apply;
 mod audit;
+mod dry_run;
 mod effects;
 mod exact;
-mod forecast;
 mod groups;
+mod metadata;
 mod moves;
 mod old_copies;
 mod parts;
 mod plan;
 mod removals;
 mod removing;
-mod settle;
 mod similarity;
 pub(super) mod staging;
 mod survey;
@@ -40,9 +40,9 @@ pub use self::{
     apply::Applied,
     effects::Effects,
     old_copies::old_name,
-    parts::Inner,
+    parts::InnerFolders,
     plan::{FreedSpace, Update},
-    survey::{Survey, Unfetched},
+    survey::{HashCache, Unfetched},
     tree::FolderLocation,
 };
 use super::{Library, OWN_DIR, Receipt, TransactionError, inventory::modified_ns};
@@ -77,7 +77,7 @@ pub struct ReceivedFolder {
     /// The Unix time at which it began, by this node's clock. On the disk this is the record's date, so that a repeat which
     /// changes nothing need not write the record.
     pub begun_ms: i64,
-    pub(super) made: Made,
+    pub(super) made: GeneratedFiles,
     /// What transfers have put here, by path from the top.
     pub(super) entries: BTreeMap<String, Entry>,
     /// For each file of the manifest, its primary path from the top. Its other paths are hard links.
@@ -90,7 +90,7 @@ pub struct ReceivedFolder {
 
 /// The two generated files of a transfer's manifest, which are not stored in the received folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Made {
+pub struct GeneratedFiles {
     /// The version file's text.
     #[serde(with = "serde_bytes")]
     #[serde(rename = "sentinel")]
@@ -125,7 +125,7 @@ struct Stored<Entries> {
     #[serde(rename = "site")]
     location: FolderLocation,
     receipt: ByteBuf,
-    made: Made,
+    made: GeneratedFiles,
     entries: Entries,
     has_modes: bool,
     #[serde(default)]
@@ -166,12 +166,12 @@ impl Stamp {
     }
 
     /// Whether nothing has touched the file since it had this stamp. A new mode, owner or name counts as a touch.
-    fn vouches_for(self, seen: &Status) -> bool {
+    fn proves_unchanged(self, seen: &Status) -> bool {
         self.fits(&seen.found) && (self.3 == 0 || seen.changed_ns == 0 || self.3 == seen.changed_ns)
     }
 
     /// This stamp with a ctime that no file has, so that the file is read before it is trusted.
-    pub(super) const fn doubted(self) -> Self {
+    pub(super) const fn unverified(self) -> Self {
         Self(self.0, self.1, self.2, i64::MIN)
     }
 
@@ -193,7 +193,7 @@ impl ReceivedFolder {
 
     /// The version file and the link list.
     #[must_use]
-    pub const fn all_made(&self) -> &Made {
+    pub const fn generated_files(&self) -> &GeneratedFiles {
         &self.made
     }
 

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    FolderLocation, Inner, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
+    FolderLocation, InnerFolders, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
     apply::write_copy,
     inner_folder_of,
     removals::is_spared,
     similarity::users_files,
-    survey::{Look, nearest_folder, see},
-    tree::Rights,
+    survey::{Inspector, nearest_folder, stat},
+    tree::Permissions,
 };
 use crate::{
     attributes::Attributes,
@@ -33,16 +33,16 @@ pub(super) struct Move {
     pub(super) from: String,
     /// The stamp at which it was read.
     pub(super) stamp: Stamp,
-    pub(super) rights: Rights,
+    pub(super) permissions: Permissions,
     /// Whether the update removes or replaces `from`. If not, the file is copied, so that the two stay independent.
     pub(super) is_leaving: bool,
 }
 
-impl<S: Store> Look<'_, S> {
+impl<S: Store> Inspector<'_, S> {
     /// Adds to `found` the files of the transfer with `receipt` that have moved, each with its present place in the store.
     pub(super) fn find_moved(
         &mut self,
-        inner: &Inner,
+        inner: &InnerFolders,
         receipt: &Receipt,
         found: &mut BTreeMap<usize, String>,
     ) -> Result<(), TransactionError> {
@@ -72,7 +72,7 @@ impl<S: Store> Look<'_, S> {
             }
             // A disk without inode numbers has no hard links. Other hard links to the file must not get its new mode and
             // time, and the node could set neither on another user's file.
-            let Some(seen) = see(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked && it.is_own)
+            let Some(seen) = stat(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked && it.is_own)
             else {
                 continue;
             };
@@ -118,7 +118,7 @@ impl<S: Store> Library<S> {
             remove_tree(store, &staged)?;
             if !moved.is_leaving || store.hard_link(&from, &staged).is_err() {
                 let found = store.metadata(&from)?.ok_or(TransactionError::Incomplete(1))?;
-                write_copy(store, (&from, &found), &staged, moved.rights)?;
+                write_copy(store, (&from, &found), &staged, moved.permissions)?;
             }
             folders.insert(parent(&staged).to_owned());
         }

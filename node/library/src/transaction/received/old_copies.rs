@@ -1,6 +1,6 @@
 //! *Old copies*: backups of what users have changed or put at a path that a transfer needs. None is ever deleted or replaced.
 //!
-//! A file has at most one beside it, as `NAME.old`. Further ones go to `.banyan/old` (the *attic*), under their paths in
+//! A file has at most one beside it, as `NAME.old`. Further ones go to `.banyan/old` (the backup folder), under their paths in
 //! the library.
 
 use super::{FolderLocation, Library, OWN_DIR, tree::Tree};
@@ -44,21 +44,21 @@ pub(super) fn set_aside<S: Store>(
     let place = at.0.place(path);
     let mut aside = free_place(store, at, path)?;
     if aside.starts_with(BACKUP_DIR) {
-        if prepare_attic(store, &aside).and_then(|()| name(&place, &aside)).is_ok() {
+        if prepare_backup_folder(store, &aside).and_then(|()| name(&place, &aside)).is_ok() {
             return Ok(aside);
         }
-        // The attic is on another disk, or the disk is full. One more copy in the user's folder is better than a failure.
+        // The backup folder is on another disk, or the disk is full. One more copy in the user's folder is better than a failure.
         aside = first_free(store, at, &place, 1)?;
     }
     name(&place, &aside).map(|()| aside)
 }
 
-/// The old copy of `path` at `aside`, for a message: from the received folder's top, or from the library if it is in the attic.
+/// The old copy of `path` at `aside`, for a message: from the received folder's top, or from the library if it is in the backup folder.
 pub(super) fn shown(path: &str, aside: &str) -> String {
     if aside.starts_with(BACKUP_DIR) { aside.to_owned() } else { path_of(parent(path), name_of(aside)) }
 }
 
-fn prepare_attic<S: Store>(store: &S, aside: &str) -> Result<(), StoreError> {
+fn prepare_backup_folder<S: Store>(store: &S, aside: &str) -> Result<(), StoreError> {
     create_dirs(store, parent(aside))?;
     // The files may come from private folders.
     store.restrict(BACKUP_DIR, 0o700)?;
@@ -93,8 +93,8 @@ fn name_of(place: &str) -> &str {
 }
 
 impl<S: Store> Library<S> {
-    /// The attic's path in the library, and the space that it takes in bytes.
-    pub fn attic(&self) -> (&'static str, u64) {
+    /// The backup folder's path in the library, and the space that it takes in bytes.
+    pub fn backup_folder(&self) -> (&'static str, u64) {
         let mut bytes = 0;
         // The figure is only for a message.
         let _ = crate::store::walk(&self.store, BACKUP_DIR, &mut |path, _| {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    FolderLocation, Made, Receipt, ReceivedFolder, inner_folder_of,
+    FolderLocation, GeneratedFiles, Receipt, ReceivedFolder, inner_folder_of,
     tree::{Tree, below},
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The received folders within a folder, by the paths of their tops from there.
-pub type Inner = BTreeMap<String, Arc<ReceivedFolder>>;
+pub type InnerFolders = BTreeMap<String, Arc<ReceivedFolder>>;
 
 /// The records at and below a destination, merged for one transfer.
 pub(super) struct Joined<'a> {
@@ -64,7 +64,7 @@ impl ReceivedFolder {
             receipt,
             options: TransferOptions { version: self.options.version, ..TransferOptions::default() },
             begun_ms: self.begun_ms,
-            made: Made::default(),
+            made: GeneratedFiles::default(),
             entries: BTreeMap::new(),
             names: Vec::new(),
             has_modes: self.has_modes,
@@ -92,7 +92,7 @@ fn has_file_at(manifest: &Manifest, path: &str) -> bool {
 /// Joins the record `earlier` of `location` with those `inner` ones that the transfer with `tree` affects. `is_spared` says
 /// whether the sender has left out a path, given whether that is a folder.
 pub(super) fn join<'a>(
-    (location, earlier, inner): (&FolderLocation, Option<&'a ReceivedFolder>, &Inner),
+    (location, earlier, inner): (&FolderLocation, Option<&'a ReceivedFolder>, &InnerFolders),
     (tree, removal, is_exact): (&Tree, Removal, bool),
     is_spared: &dyn Fn(&str, bool) -> bool,
 ) -> Joined<'a> {

@@ -8,13 +8,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Entry, FolderLocation, Inner, Library, Made, Receipt, ReceivedFolder, Stamp, Survey, TransactionError, Unfetched,
-    effects::{Planned, Tally},
+    Entry, FolderLocation, GeneratedFiles, HashCache, InnerFolders, Library, Receipt, ReceivedFolder, Stamp,
+    TransactionError, Unfetched,
+    effects::{Planned, StepResults},
     moves::Move,
     parts::{Joined, join},
     removals::is_spared,
-    survey::{Look, is_denied, see_all},
-    tree::{self, Rights, Tree, Wanted},
+    survey::{Inspector, is_denied, stat_all},
+    tree::{self, Permissions, Tree, Wanted},
 };
 use crate::{
     attributes::is_private,
@@ -67,7 +68,8 @@ pub(super) struct Steps {
     pub(super) removals: Vec<(String, Entry)>,
     /// For each put whose path holds entries that are to be removed, the store path of the old copy in which they wait for that.
     #[serde(default)]
-    pub(super) asides: BTreeMap<String, String>,
+    #[serde(rename = "asides")]
+    pub(super) backups: BTreeMap<String, String>,
     /// The paths to add or replace, each folder before its content.
     pub(super) puts: Vec<(String, Replaces)>,
     /// The [group](super::groups) that each of the puts is to have. Some stored plans have none: see `legacy`.
@@ -76,7 +78,7 @@ pub(super) struct Steps {
     /// The files that stay, and get another mode or date.
     pub(super) touched: Vec<String>,
     /// The permissions for the top, which may be fewer than were sent.
-    pub(super) top_rights: Option<Rights>,
+    pub(super) top_rights: Option<Permissions>,
     /// The changes that are reported to the sender.
     pub(super) planned: Vec<Planned>,
     /// The number of files that stay although the source lacks them.
@@ -157,7 +159,7 @@ impl Update {
     /// The counts of what the update changes if every step succeeds.
     #[must_use]
     pub fn changes(&self) -> Changes {
-        Tally::default().count(&self.steps.planned, self.steps.kept)
+        StepResults::default().count(&self.steps.planned, self.steps.kept)
     }
 
     /// The tops of the inner received folders that the transfer takes back, as paths from its own top. Their records must be
@@ -216,7 +218,7 @@ impl Update {
 
 /// The state of the planner.
 pub(super) struct Planner<'a, S> {
-    pub(super) look: Look<'a, S>,
+    pub(super) inspector: Inspector<'a, S>,
     pub(super) tree: &'a Tree,
     pub(super) options: &'a TransferOptions,
     has_modes: bool,
@@ -242,9 +244,9 @@ impl<S: Store> Library<S> {
     /// has returned `false`, or the disk fails.
     pub fn plan(
         &self,
-        (location, earlier, inner): (&FolderLocation, Option<&ReceivedFolder>, &Inner),
-        (receipt, made): (&Receipt, Made),
-        (survey, unfetched): (&mut Survey, Option<&Unfetched>),
+        (location, earlier, inner): (&FolderLocation, Option<&ReceivedFolder>, &InnerFolders),
+        (receipt, made): (&Receipt, GeneratedFiles),
+        (cache, unfetched): (&mut HashCache, Option<&Unfetched>),
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Update, TransactionError> {
         let invalid =
@@ -262,9 +264,9 @@ impl<S: Store> Library<S> {
         let recorded = earlier.into_iter().flat_map(|received| received.entries.keys());
         let gone = recorded.filter(|path| !tree.wanted.contains_key(*path));
         let paths: Vec<&str> = tree.wanted.keys().chain(gone).map(String::as_str).collect();
-        let seen = paths.iter().zip(see_all(&self.store, location, &paths)?);
+        let seen = paths.iter().zip(stat_all(&self.store, location, &paths)?);
         let mut planner = Planner {
-            look: Look { store: &self.store, location, earlier, survey, progress },
+            inspector: Inspector { store: &self.store, location, earlier, cache, progress },
             tree: &tree,
             options: &options,
             has_modes: earlier.is_none_or(|received| received.has_modes),
@@ -347,7 +349,7 @@ impl<S: Store> Planner<'_, S> {
     /// Whether the node lacks search permission on a folder above `path`. The record is then used instead of the disk:
     /// the steps open the folder or fail, and touch only what still has its recorded stamp.
     pub(super) fn is_hidden(&self, mut path: &str) -> bool {
-        if is_denied(self.look.store, &self.look.location.place(path)) {
+        if is_denied(self.inspector.store, &self.inspector.location.place(path)) {
             return true;
         }
         while !path.is_empty() && !self.seen.contains_key(path) {
@@ -357,21 +359,30 @@ impl<S: Store> Planner<'_, S> {
     }
 
     /// The rights of the top. A folder that the receiver's user has closed to others stays closed, except in an exact copy.
-    fn top_rights(&self) -> Rights {
+    fn top_rights(&self) -> Permissions {
         let wanted = &self.tree.wanted[""];
-        let (Rights::Exact(mode), Some(now)) = (wanted.rights, self.seen.get("").and_then(mode_of_folder)) else {
-            return wanted.rights;
+        let (Permissions::Exact(mode), Some(now)) = (wanted.permissions, self.seen.get("").and_then(mode_of_folder))
+        else {
+            return wanted.permissions;
         };
-        let sent_before = self.look.earlier.and_then(|received| {
+        let sent_before = self.inspector.earlier.and_then(|received| {
             let entries = &received.receipt.attributes.as_ref()?.exact_entries;
             entries.iter().find(|(path, ..)| *path == received.location.inner).map(|(_, mode, _)| *mode)
         });
         let is_closed_here = is_private(now) && sent_before.is_none_or(|before| before & !now & 0o044 != 0);
-        if is_closed_here && !self.options.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
+        if is_closed_here && !self.options.exact {
+            Permissions::Exact(mode & (now | !0o077))
+        } else {
+            wanted.permissions
+        }
     }
 
     /// Decides on each entry of the transfer.
-    fn plan_arrivals(&mut self, unfetched: Option<&Unfetched>, top_rights: Rights) -> Result<(), TransactionError> {
+    fn plan_arrivals(
+        &mut self,
+        unfetched: Option<&Unfetched>,
+        top_rights: Permissions,
+    ) -> Result<(), TransactionError> {
         let tree = self.tree;
         let staying = self.staying_files(unfetched)?;
         for (path, wanted) in &tree.wanted {
@@ -383,7 +394,7 @@ impl<S: Store> Planner<'_, S> {
             }
             let seen = self.seen.get(path.as_str()).copied();
             let is_right = match seen {
-                Some(seen) => self.look.holds(path, &seen, &wanted.item)?,
+                Some(seen) => self.inspector.holds(path, &seen, &wanted.item)?,
                 None => false,
             };
             let stays = match (wanted.file, seen) {
@@ -391,10 +402,10 @@ impl<S: Store> Planner<'_, S> {
                 (Some(file), Some(seen)) => is_right && staying.get(&file) == Some(&Stamp::of(&seen)),
                 _ => is_right,
             };
-            let rights = if path.is_empty() { top_rights } else { wanted.rights };
+            let permissions = if path.is_empty() { top_rights } else { wanted.permissions };
             let has_other_mode = match seen {
                 Some(Status { found, mode: Some(mode), .. }) => {
-                    self.has_modes && found.kind != Kind::Other && rights.applied_to(mode) != mode
+                    self.has_modes && found.kind != Kind::Other && permissions.applied_to(mode) != mode
                 }
                 _ => false,
             };
@@ -419,12 +430,12 @@ impl<S: Store> Planner<'_, S> {
         let mut inodes = BTreeSet::new();
         for (file, name) in tree.names.iter().enumerate() {
             let Some(name) = name else { continue };
-            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.look.location.place(name))) {
+            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.inspector.location.place(name))) {
                 continue;
             }
             if let Some(seen) = self.seen.get(name.as_str()).copied()
-                && self.look.can_have(&seen, tree.wanted[name].rights)
-                && self.look.holds(name, &seen, &tree.wanted[name].item)?
+                && self.inspector.can_have(&seen, tree.wanted[name].permissions)
+                && self.inspector.holds(name, &seen, &tree.wanted[name].item)?
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {
                 staying.insert(file, Stamp::of(&seen));
@@ -437,12 +448,12 @@ impl<S: Store> Planner<'_, S> {
 
     /// What an earlier transfer has put at `path`.
     fn recorded(&self, path: &str) -> Option<Entry> {
-        self.look.earlier?.entries.get(path).cloned()
+        self.inspector.earlier?.entries.get(path).cloned()
     }
 
     /// Plans to take the files that were found under other paths from there.
     fn plan_moves(&mut self, unfetched: Option<&Unfetched>) -> Result<Vec<Move>, TransactionError> {
-        let (location, tree) = (self.look.location, self.tree);
+        let (location, tree) = (self.inspector.location, self.tree);
         let steps = &self.steps;
         let removed = steps.removals.iter().map(|(path, _)| path);
         let leaving: BTreeSet<&String> = removed.chain(steps.replacing()).chain(&steps.deferred).collect();
@@ -454,9 +465,15 @@ impl<S: Store> Planner<'_, S> {
             }
             let (wanted, from) = (&tree.wanted[name], from.to_owned());
             match self.seen.get(from.as_str()) {
-                Some(seen) if self.look.surely_holds(&from, seen, &wanted.item)? => {
+                Some(seen) if self.inspector.surely_holds(&from, seen, &wanted.item)? => {
                     let is_leaving = leaving.contains(&from);
-                    moves.push(Move { file, from, stamp: Stamp::of(seen), rights: wanted.rights, is_leaving });
+                    moves.push(Move {
+                        file,
+                        from,
+                        stamp: Stamp::of(seen),
+                        permissions: wanted.permissions,
+                        is_leaving,
+                    });
                 }
                 _ => return Err(TransactionError::Incomplete(1)),
             }
@@ -495,15 +512,15 @@ impl<S: Store> Planner<'_, S> {
                 (change, replacing(&before.item, before.stamp))
             }
             (None, _) => (Some(Change::Added), Replaces::Nothing),
-            (Some(seen), _) if is_right && self.look.surely_holds(path, &seen, &wanted.item)? => {
+            (Some(seen), _) if is_right && self.inspector.surely_holds(path, &seen, &wanted.item)? => {
                 (None, replacing(&wanted.item, Some(Stamp::of(&seen))))
             }
             // What is in the way becomes an old copy, from which the removals then delete what they may.
             (Some(seen), _) if is_folder || seen.found.kind == Kind::Dir => (Some(Change::Added), Replaces::Nothing),
-            (Some(seen), Some(before)) if self.look.surely_holds(path, &seen, &before.item)? => {
+            (Some(seen), Some(before)) if self.inspector.surely_holds(path, &seen, &before.item)? => {
                 (Some(Change::Changed), replacing(&before.item, Some(Stamp::of(&seen))))
             }
-            (Some(seen), Some(before)) if self.look.is_unreadable(path, &seen, &before.item) => {
+            (Some(seen), Some(before)) if self.inspector.is_unreadable(path, &seen, &before.item) => {
                 (Some(Change::Changed), replacing(&before.item, before.stamp))
             }
             (Some(_), _) => (Some(Change::Restored), Replaces::Nothing),
@@ -533,7 +550,9 @@ impl<S: Store> Planner<'_, S> {
         for (path, seen) in self.seen.iter().map(|(path, seen)| (*path, seen)).chain(unsent) {
             let Some(before) = mode_of_folder(seen) else { continue };
             let mut mode = match self.tree.wanted.get(path) {
-                Some(wanted) if wanted.item == Item::Folder => before & (wanted.rights.applied_to(before) | !0o077),
+                Some(wanted) if wanted.item == Item::Folder => {
+                    before & (wanted.permissions.applied_to(before) | !0o077)
+                }
                 _ => before,
             };
             if changing.contains(path) {

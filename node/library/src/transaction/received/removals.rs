@@ -16,7 +16,7 @@ use crate::{
 impl<S: Store> Planner<'_, S> {
     /// Decides on each entry of the record that the transfer with `receipt` lacks.
     pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
-        let Some(received) = self.look.earlier else { return Ok(()) };
+        let Some(received) = self.inspector.earlier else { return Ok(()) };
         let is_repair = !attributes.pushed && received.receipt.manifest == receipt.manifest;
         let name = &self.options.name;
         let source = received.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
@@ -36,7 +36,7 @@ impl<S: Store> Planner<'_, S> {
                 continue;
             }
             if coming.is_none()
-                && (is_repair || is_spared(self.look.location, (self.options, &source), path, is_folder))
+                && (is_repair || is_spared(self.inspector.location, (self.options, &source), path, is_folder))
             {
                 self.entries.insert(path.clone(), entry.clone());
                 spared.push(path.as_str());
@@ -98,7 +98,7 @@ impl<S: Store> Planner<'_, S> {
     /// Whether `entry` was changed at the receiver. It is the user's then, and is never removed.
     fn is_edited(&mut self, path: &str, entry: &Entry) -> Result<bool, TransactionError> {
         let Some(seen) = self.seen.get(path).copied() else { return Ok(false) };
-        Ok(!self.look.holds(path, &seen, &entry.item)? && !self.look.is_unreadable(path, &seen, &entry.item))
+        Ok(!self.inspector.holds(path, &seen, &entry.item)? && !self.inspector.is_unreadable(path, &seen, &entry.item))
     }
 
     /// Whether the disk takes `path` for another path that the transfer has, because it ignores case. `folded` has these paths.
@@ -108,9 +108,9 @@ impl<S: Store> Planner<'_, S> {
             return Ok(false);
         }
         // Two hard links look alike too, but the folder then lists both names.
-        let mut sides = [path, other].map(|path| self.look.location.place(path));
+        let mut sides = [path, other].map(|path| self.inspector.location.place(path));
         while fold(&sides[0]) == fold(&sides[1]) && sides[0] != sides[1] {
-            let names = self.look.store.list(parent(&sides[0]))?;
+            let names = self.inspector.store.list(parent(&sides[0]))?;
             let is_listed = |place: &String| names.iter().any(|it| place.rsplit('/').next() == Some(&it.name));
             if !sides.iter().all(is_listed) {
                 return Ok(true);
@@ -124,8 +124,10 @@ impl<S: Store> Planner<'_, S> {
     fn plan_removal(&mut self, path: &str, mut entry: Entry) -> Result<(), TransactionError> {
         let displacer = self.steps.displacer(self.tree, path);
         match self.seen.get(path).copied() {
-            Some(seen) if self.look.surely_holds(path, &seen, &entry.item)? => entry.stamp = Some(Stamp::of(&seen)),
-            Some(seen) if displacer.is_none() && self.look.is_unreadable(path, &seen, &entry.item) => {}
+            Some(seen) if self.inspector.surely_holds(path, &seen, &entry.item)? => {
+                entry.stamp = Some(Stamp::of(&seen))
+            }
+            Some(seen) if displacer.is_none() && self.inspector.is_unreadable(path, &seen, &entry.item) => {}
             None if self.is_hidden(path) => {}
             _ => return Ok(()),
         }
@@ -137,10 +139,11 @@ impl<S: Store> Planner<'_, S> {
     pub(super) fn push_removal(&mut self, path: &str, entry: Entry) {
         // Without a free place the put fails, and says why.
         if let Some(displacer) = self.steps.displacer(self.tree, path)
-            && !self.steps.asides.contains_key(displacer)
-            && let Ok(aside) = old_copies::free_place(self.look.store, (self.look.location, self.tree), displacer)
+            && !self.steps.backups.contains_key(displacer)
+            && let Ok(aside) =
+                old_copies::free_place(self.inspector.store, (self.inspector.location, self.tree), displacer)
         {
-            self.steps.asides.insert(displacer.to_owned(), aside);
+            self.steps.backups.insert(displacer.to_owned(), aside);
         }
         self.count(Change::Removed, path, &entry.item);
         self.steps.removals.push((path.to_owned(), entry));

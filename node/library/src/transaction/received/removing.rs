@@ -22,7 +22,7 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    pub fn clear_away(&self, update: Update, unfetched: &Unfetched) -> Result<Changes, TransactionError> {
+    pub fn remove_in_advance(&self, update: Update, unfetched: &Unfetched) -> Result<Changes, TransactionError> {
         let Update { received, tree, steps, .. } = update;
         let needed = unfetched.places();
         let mut run = Run::new(&self.store, received, &tree, false);
@@ -52,7 +52,7 @@ impl<S: Store> Library<S> {
 impl<S: Store> Run<'_, S> {
     /// Carries out the removals of `steps`, or postpones them.
     pub(super) fn remove_all(&mut self, steps: &Steps) {
-        if self.tally.postpone(steps) {
+        if self.results.postpone(steps) {
             for (path, entry) in &steps.removals {
                 if !self.has_made_way(path, steps) {
                     self.keep_on_record(path, entry, steps);
@@ -62,21 +62,21 @@ impl<S: Store> Run<'_, S> {
         }
         for (path, entry) in &steps.removals {
             if steps.is_partial && steps.pinned.contains(path) && !self.has_made_way(path, steps) {
-                self.tally.unremoved.insert(path.clone());
+                self.results.unremoved.insert(path.clone());
                 self.keep_on_record(path, entry, steps);
                 continue;
             }
             let Some(place) = self.place_after_puts(path, steps) else { continue };
             match self.remove(&place, entry, steps) {
                 Ok(true) => {
-                    self.tally.removed.insert(path.clone());
+                    self.results.removed.insert(path.clone());
                     continue;
                 }
                 Ok(false) => {}
-                Err(error) => drop(self.tally.note(path, Err(error))),
+                Err(error) => drop(self.results.note(path, Err(error))),
             }
-            self.tally.note_unremoved(path, &entry.item, self.tree);
-            if self.tally.has_fault_within(path) && !self.tree.reaches(path) {
+            self.results.note_unremoved(path, &entry.item, self.tree);
+            if self.results.has_fault_within(path) && !self.tree.reaches(path) {
                 self.keep_on_record(path, entry, steps);
             }
         }
@@ -93,14 +93,14 @@ impl<S: Store> Run<'_, S> {
     fn has_made_way(&self, path: &str, steps: &Steps) -> bool {
         steps
             .displacer(self.tree, path)
-            .is_some_and(|put| self.asides.contains_key(put) || !self.tally.failed.contains(put))
+            .is_some_and(|put| self.backups.contains_key(put) || !self.results.failed.contains(put))
     }
 
     /// The store path of what was at `path`. `None` if it was replaced without an old copy.
     fn place_after_puts(&self, path: &str, steps: &Steps) -> Option<String> {
         let Some(put) = steps.displacer(self.tree, path) else { return Some(self.received.location.place(path)) };
         // Only the plan knows of an old copy that was made before a crash.
-        let aside = self.asides.get(put).or_else(|| steps.asides.get(put))?;
+        let aside = self.backups.get(put).or_else(|| steps.backups.get(put))?;
         match below(path, put)? {
             "" => Some(aside.clone()),
             rest => Some(format!("{aside}/{rest}")),
@@ -127,7 +127,7 @@ impl<S: Store> Run<'_, S> {
         if !may_go {
             return Ok(false);
         }
-        self.stirred.insert(seen.found.inode);
+        self.changed_inodes.insert(seen.found.inode);
         self.store.remove_file(place).map(|()| true)
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn users_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
 }
 
 /// Those of the sender's files that identify the source: all but [version control metadata](crate::repositories).
-fn telling_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
+fn identifying_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
     users_files(manifest).filter(|file| !is_bookkeeping(manifest.files()[*file].path.as_str()))
 }
 
@@ -39,7 +39,7 @@ impl ReceivedFolder {
 
 /// Whether more than half of the files of `manifest` are `found`, by their indices. Empty files prove nothing, and do not count.
 fn are_most_found(manifest: &Manifest, found: impl Fn(usize) -> bool) -> bool {
-    let files: Vec<usize> = telling_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
+    let files: Vec<usize> = identifying_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
     2 * files.iter().filter(|file| found(**file)).count() > files.len()
 }
 
@@ -47,7 +47,7 @@ fn are_most_found(manifest: &Manifest, found: impl Fn(usize) -> bool) -> bool {
 fn has_half_of(held: &BTreeMap<&str, &Item>, location: &FolderLocation, manifest: &Manifest) -> bool {
     let contents: BTreeSet<&Item> = held.values().copied().collect();
     let mut common = 0;
-    for file in telling_files(manifest).map(|file| &manifest.files()[file]) {
+    for file in identifying_files(manifest).map(|file| &manifest.files()[file]) {
         if location.path(file.path.as_str()).is_some_and(|path| held.contains_key(path))
             || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
         {

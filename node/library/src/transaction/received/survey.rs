@@ -6,25 +6,25 @@ use std::{
 };
 
 use super::{
-    Entry, FolderLocation, Inner, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
-    tree::{self, Rights, below},
+    Entry, FolderLocation, InnerFolders, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
+    tree::{self, Permissions, below},
 };
 use crate::{
     attributes::Attributes,
     changes::Item,
     link_list::{LINKS_DIR, substitute},
     piece::Hash,
-    store::{Access, Kind, Status, Store, StoreError, glance, parent},
+    store::{Access, Kind, Status, Store, StoreError, parent, status_batch},
     transaction::inventory,
     version_file::VERSION_FILE,
 };
 
-/// Maximum number of files that one survey syncs. Each sync may cost a flush of the disk's cache.
+/// Maximum number of files that are synced for one transfer. Each sync may cost a flush of the disk's cache.
 const SYNCS_MAX: usize = 256;
 
 /// What is known of the files in a received folder.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct HashCache {
     /// The hashes of the files that were read, by path in the store.
     hashes: BTreeMap<String, (Stamp, Option<Hash>)>,
     syncs: usize,
@@ -47,17 +47,17 @@ impl Unfetched {
 }
 
 /// One scan of a received folder.
-pub(super) struct Look<'a, S> {
+pub(super) struct Inspector<'a, S> {
     pub(super) store: &'a S,
     pub(super) location: &'a FolderLocation,
     pub(super) earlier: Option<&'a ReceivedFolder>,
-    pub(super) survey: &'a mut Survey,
+    pub(super) cache: &'a mut HashCache,
     /// Is called with the bytes that were read, and cancels by returning `false`.
     pub(super) progress: &'a mut dyn FnMut(u64) -> bool,
 }
 
 /// What is at `place`. Something in a folder that the node may not enter counts as missing.
-pub(super) fn see<S: Store>(store: &S, place: &str) -> Result<Option<Status>, StoreError> {
+pub(super) fn stat<S: Store>(store: &S, place: &str) -> Result<Option<Status>, StoreError> {
     match store.status(place) {
         Err(StoreError::WrongKind(..)) => Ok(None),
         Err(StoreError::Io { source, .. })
@@ -99,7 +99,7 @@ pub(super) fn check_comparable<S: Store>(
 
 /// Whether a folder is at `place`.
 pub(super) fn is_folder_at<S: Store>(store: &S, place: &str) -> Result<bool, StoreError> {
-    Ok(place.is_empty() || see(store, place)?.is_some_and(|seen| seen.found.kind == Kind::Dir))
+    Ok(place.is_empty() || stat(store, place)?.is_some_and(|seen| seen.found.kind == Kind::Dir))
 }
 
 /// `place` if that is a folder, or else the nearest folder above it.
@@ -111,27 +111,27 @@ pub(super) fn nearest_folder<'a, S: Store>(store: &S, mut place: &'a str) -> Res
 }
 
 /// What is at each of `paths` of the received folder at `location`.
-pub(super) fn see_all<S: Store>(
+pub(super) fn stat_all<S: Store>(
     store: &S,
     location: &FolderLocation,
     paths: &[&str],
 ) -> Result<Vec<Option<Status>>, StoreError> {
-    let top = see(store, &location.top)?;
+    let top = stat(store, &location.top)?;
     if top.is_none_or(|top| top.found.kind != Kind::Dir) {
         return Ok(paths.iter().map(|path| if path.is_empty() { top } else { None }).collect());
     }
     let mut all = Vec::with_capacity(paths.len());
-    for (path, glanced) in paths.iter().zip(glance(store, &location.top, paths.iter().copied())) {
-        all.push(match glanced {
+    for (path, batched) in paths.iter().zip(status_batch(store, &location.top, paths.iter().copied())) {
+        all.push(match batched {
             _ if path.is_empty() => top,
-            Some(_) => glanced,
-            None => see(store, &location.place(path))?,
+            Some(_) => batched,
+            None => stat(store, &location.place(path))?,
         });
     }
     Ok(all)
 }
 
-impl<S: Store> Look<'_, S> {
+impl<S: Store> Inspector<'_, S> {
     /// Whether `seen`, which is at `path`, is `item`. A file that cannot be read is not.
     pub(super) fn holds(&mut self, path: &str, seen: &Status, item: &Item) -> Result<bool, TransactionError> {
         let found = &seen.found;
@@ -141,7 +141,7 @@ impl<S: Store> Look<'_, S> {
             Item::Link(text) => Ok(self.store.link_text(&self.location.place(path))?.as_ref() == Some(text)),
             Item::File(size, _) if found.kind != Kind::File || found.size != *size => Ok(false),
             Item::File(_, hash) => match self.earlier.and_then(|received| received.entries.get(path)) {
-                Some(Entry { item: sent, stamp: Some(stamp), .. }) if stamp.vouches_for(seen) => Ok(sent == item),
+                Some(Entry { item: sent, stamp: Some(stamp), .. }) if stamp.proves_unchanged(seen) => Ok(sent == item),
                 _ => {
                     self.write_back(path);
                     Ok(self.hash(path, seen)? == Some(*hash))
@@ -151,10 +151,10 @@ impl<S: Store> Look<'_, S> {
     }
 
     /// Whether the file `seen` has `rights`, or can be given them. Another user's copy is replaced if it lacks them.
-    pub(super) fn can_have(&self, seen: &Status, rights: Rights) -> bool {
+    pub(super) fn can_have(&self, seen: &Status, permissions: Permissions) -> bool {
         seen.is_own
             || self.earlier.is_none_or(|received| !received.has_modes)
-            || seen.mode.is_none_or(|mode| rights.applied_to(mode) == mode)
+            || seen.mode.is_none_or(|mode| permissions.applied_to(mode) == mode)
     }
 
     /// Whether `seen`, which is at `path`, may be `item`, but cannot be read. The steps then go by the recorded stamp.
@@ -166,14 +166,14 @@ impl<S: Store> Look<'_, S> {
     /// if its page is clean, so a stamp that is taken while a page is dirty would hide later writes.
     fn write_back(&mut self, path: &str) {
         let place = self.location.place(path);
-        if self.survey.syncs < SYNCS_MAX && !self.survey.hashes.contains_key(&place) {
-            self.survey.syncs += 1;
+        if self.cache.syncs < SYNCS_MAX && !self.cache.hashes.contains_key(&place) {
+            self.cache.syncs += 1;
             // Not every system syncs a file that is open for reading.
             let _ = self.store.open(&place, Access::Read).and_then(|file| self.store.sync(&file));
         }
     }
 
-    /// As [`Look::holds`], but a file is always read. This decides whether it may be destroyed: not every disk has a
+    /// As [`Inspector::holds`], but a file is always read. This decides whether it may be destroyed: not every disk has a
     /// ctime, and a write through a memory mapping need not change it.
     pub(super) fn surely_holds(&mut self, path: &str, seen: &Status, item: &Item) -> Result<bool, TransactionError> {
         let holds = self.holds(path, seen, item)?;
@@ -185,8 +185,8 @@ impl<S: Store> Look<'_, S> {
 
     fn hash(&mut self, path: &str, seen: &Status) -> Result<Option<Hash>, TransactionError> {
         let place = self.location.place(path);
-        if let Some((stamp, hash)) = self.survey.hashes.get(&place)
-            && stamp.vouches_for(seen)
+        if let Some((stamp, hash)) = self.cache.hashes.get(&place)
+            && stamp.proves_unchanged(seen)
         {
             return Ok(*hash);
         }
@@ -194,7 +194,7 @@ impl<S: Store> Look<'_, S> {
         if !(self.progress)(0) {
             return Err(TransactionError::Cancelled);
         }
-        self.survey.hashes.insert(place, (Stamp::of(seen), hash));
+        self.cache.hashes.insert(place, (Stamp::of(seen), hash));
         Ok(hash)
     }
 }
@@ -205,11 +205,11 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.
-    pub fn files_at_hand(
+    pub fn find_present_files(
         &self,
-        (location, earlier, inner): (&FolderLocation, Option<&ReceivedFolder>, &Inner),
+        (location, earlier, inner): (&FolderLocation, Option<&ReceivedFolder>, &InnerFolders),
         receipt: &Receipt,
-        survey: &mut Survey,
+        cache: &mut HashCache,
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Unfetched, TransactionError> {
         let manifest = &receipt.manifest;
@@ -229,8 +229,8 @@ impl<S: Store> Library<S> {
             };
             files.extend(path.map(|path| (index, path, Item::File(file.size, file.root))));
         }
-        let seen = see_all(&self.store, location, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
-        let mut look = Look { store: &self.store, location, earlier, survey, progress };
+        let seen = stat_all(&self.store, location, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
+        let mut inspector = Inspector { store: &self.store, location, earlier, cache, progress };
         // The wanted permissions matter only for other users' files, and most received folders have none.
         let wanted = if seen.iter().flatten().all(|seen| seen.is_own) {
             Vec::new()
@@ -242,14 +242,14 @@ impl<S: Store> Library<S> {
         for ((index, path, item), seen) in files.into_iter().zip(seen) {
             // Two separate files of the transfer must not stay hard links to one file here.
             if let Some(seen) = seen
-                && (seen.is_own || look.can_have(&seen, wanted[index].rights))
-                && look.holds(path, &seen, &item)?
+                && (seen.is_own || inspector.can_have(&seen, wanted[index].permissions))
+                && inspector.holds(path, &seen, &item)?
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {
                 in_place.insert(index, location.place(path));
             }
         }
-        look.find_moved(inner, receipt, &mut in_place)?;
+        inspector.find_moved(inner, receipt, &mut in_place)?;
         Ok(Unfetched { found: in_place, deferred: BTreeSet::new() })
     }
 }

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     attributes::folders_of,
     changes::Item,
-    link_paths::{Hop, resolves},
+    link_paths::{PathEntry, resolves},
     path::PART_BYTES_MAX,
     store::{Store, parent, path_of},
     transaction::Listing,
@@ -53,7 +53,7 @@ impl<S: Store> Planner<'_, S> {
     fn pinned_by(&self, switches: &BTreeSet<String>) -> BTreeSet<String> {
         let removals: BTreeSet<&str> = self.steps.removals.iter().map(|(path, _)| path.as_str()).collect();
         let mut rest: Vec<String> = switches.iter().cloned().collect();
-        if let Some(earlier) = self.look.earlier {
+        if let Some(earlier) = self.inspector.earlier {
             let pointers = switches.iter().filter_map(|path| Some(&earlier.entries.get(path)?.item));
             let folders = earlier.entries.iter().filter(|(_, it)| it.item == Item::Folder).map(|(path, _)| path);
             rest.extend(named_folders(pointers.collect(), folders).into_values().flatten().cloned());
@@ -76,16 +76,16 @@ impl<S: Store> Planner<'_, S> {
 
     /// Adds to `found` the links on the way from `path`, and its target. Returns whether `path` is a link.
     fn follow(&self, path: &str, found: &mut Vec<String>) -> bool {
-        let (store, location) = (self.look.store, self.look.location);
+        let (store, location) = (self.inspector.store, self.inspector.location);
         let (mut is_link, mut last) = (false, None);
         // The store's root acts as `/`, as it does in the targets that the store returns for absolute links.
         resolves(&format!("/{}", location.place(path)), &mut |place| {
             let place = place.trim_start_matches('/');
             last = location.within(place).map(str::to_owned);
-            let Ok(Some(text)) = store.read_link(place) else { return Hop::Other };
+            let Ok(Some(text)) = store.read_link(place) else { return PathEntry::Other };
             is_link = true;
             found.extend(last.take());
-            Hop::Link(text)
+            PathEntry::Link(text)
         });
         found.extend(last);
         is_link
@@ -131,7 +131,7 @@ impl Update {
 
     /// Finds the links that resolve at the sender and will not here. The update treats them as not having arrived.
     /// `root` is the absolute path of the store, and `on_disk` looks at an absolute path.
-    pub fn check_links(&mut self, root: &str, on_disk: &dyn Fn(&str) -> Hop) {
+    pub fn check_links(&mut self, root: &str, on_disk: &dyn Fn(&str) -> PathEntry) {
         let (location, options) = (&self.received.location, &self.received.options);
         if options.outward_links.is_empty() {
             return;
@@ -142,19 +142,19 @@ impl Update {
         let is_in_companion = |place: &str| {
             below(place, parent(&top)).and_then(|it| it.split('/').next()).is_some_and(|it| companions.contains(it))
         };
-        let mut look = |place: &str| match below(place, &top) {
+        let mut inspector = |place: &str| match below(place, &top) {
             Some(path) => match self.tree.wanted.get(path).map(|wanted| &wanted.item) {
-                Some(Item::Link(text)) => Hop::Link(text.clone()),
-                Some(_) => Hop::Other,
-                None if removed.contains(path) => Hop::Missing,
+                Some(Item::Link(text)) => PathEntry::Link(text.clone()),
+                Some(_) => PathEntry::Other,
+                None if removed.contains(path) => PathEntry::Missing,
                 None => on_disk(place),
             },
-            None if below(&top, place).is_some() || is_in_companion(place) => Hop::Other,
+            None if below(&top, place).is_some() || is_in_companion(place) => PathEntry::Other,
             None => on_disk(place),
         };
         let links = options.outward_links.iter().filter_map(|link| location.path(link));
         let sent = links.filter(|path| self.tree.wanted.contains_key(*path));
-        let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut look)).map(str::to_owned).collect();
+        let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut inspector)).map(str::to_owned).collect();
         self.steps.dead_links = dead;
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Made, Receipt};
+use super::{GeneratedFiles, Receipt};
 use crate::{
     attributes::{Attributes, MODE_BITS, folders_of, is_private},
     changes::Item,
@@ -37,13 +37,13 @@ pub(in crate::transaction) struct Wanted {
     pub(in crate::transaction) item: Item,
     /// The index of a file in the manifest.
     pub(in crate::transaction) file: Option<usize>,
-    pub(super) rights: Rights,
+    pub(super) permissions: Permissions,
     pub(super) modified_ns: Option<i64>,
 }
 
 /// The permissions that a transfer gives an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Rights {
+pub(super) enum Permissions {
     /// The whole mode, from the node that pushed the transfer.
     Exact(u32),
     /// Only what a package records: the executable bit, and a private mode.
@@ -95,7 +95,7 @@ pub(in crate::transaction) fn below<'a>(path: &'a str, above: &str) -> Option<&'
     }
 }
 
-impl Rights {
+impl Permissions {
     const UNKNOWN: Self = Self::Rough { is_program: None, private: None };
 
     /// The mode for an entry that has the mode `found`.
@@ -119,7 +119,7 @@ impl Rights {
 
 impl Wanted {
     const fn plain(item: Item) -> Self {
-        Self { item, file: None, rights: Rights::UNKNOWN, modified_ns: None }
+        Self { item, file: None, permissions: Permissions::UNKNOWN, modified_ns: None }
     }
 }
 
@@ -171,16 +171,16 @@ impl Tree {
         let top = attributes.top_mode.map(|mode| ("", mode));
         for (path, mode) in attributes.private_folders.iter().map(|(path, mode)| (path.as_str(), *mode)).chain(top) {
             if let Some(wanted) = self.other_than_file(location, path) {
-                wanted.rights = Rights::Rough { is_program: None, private: Some(mode) };
+                wanted.permissions = Permissions::Rough { is_program: None, private: Some(mode) };
             }
         }
         for (path, mode, modified_ns) in &attributes.exact_entries {
             let Some(wanted) = self.other_than_file(location, path) else { continue };
             wanted.modified_ns = Some(*modified_ns);
             if attributes.pushed {
-                wanted.rights = Rights::Exact(mode & MODE_BITS);
+                wanted.permissions = Permissions::Exact(mode & MODE_BITS);
             } else if is_private(*mode) {
-                wanted.rights = Rights::Rough { is_program: None, private: Some(*mode) };
+                wanted.permissions = Permissions::Rough { is_program: None, private: Some(*mode) };
             }
         }
     }
@@ -191,7 +191,11 @@ impl Tree {
 }
 
 /// The tree of the transfer with `receipt` at `location`. `None` if its link list is not valid, or its paths contradict each other.
-pub(in crate::transaction) fn build(location: &FolderLocation, receipt: &Receipt, made: &Made) -> Option<Tree> {
+pub(in crate::transaction) fn build(
+    location: &FolderLocation,
+    receipt: &Receipt,
+    made: &GeneratedFiles,
+) -> Option<Tree> {
     let manifest = &receipt.manifest;
     let none = Attributes::default();
     let attributes = receipt.attributes.as_ref().unwrap_or(&none);
@@ -225,15 +229,15 @@ pub(super) fn files(receipt: &Receipt, attributes: &Attributes) -> Vec<Wanted> {
     let mut exact = attributes.exact_modes();
     let mut files = Vec::new();
     for (index, file) in receipt.manifest.files().iter().enumerate() {
-        let rights = match exact.next().flatten() {
-            Some(mode) if attributes.pushed => Rights::Exact(mode & MODE_BITS),
-            _ => Rights::Rough {
+        let permissions = match exact.next().flatten() {
+            Some(mode) if attributes.pushed => Permissions::Exact(mode & MODE_BITS),
+            _ => Permissions::Rough {
                 is_program: Some(file.mode == MODE_PROGRAM),
                 private: private.get(&(index as u32)).copied(),
             },
         };
         let modified_ns = attributes.modified_ns.get(index).copied().flatten();
-        files.push(Wanted { item: Item::File(file.size, file.root), file: Some(index), rights, modified_ns });
+        files.push(Wanted { item: Item::File(file.size, file.root), file: Some(index), permissions, modified_ns });
     }
     files
 }

@@ -9,7 +9,7 @@ use crate::{
     link_list::{LINK_LIST, Link, LinkList},
     options::TransferOptions,
     store::sim::{Fault, Keep, What},
-    transaction::received::{Effects, FolderLocation, Inner, Survey, old_name},
+    transaction::received::{Effects, FolderLocation, HashCache, InnerFolders, old_name},
     version_file::Title,
 };
 
@@ -59,14 +59,14 @@ fn send_part(
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_options(options);
     let location = FolderLocation { top: "p".to_owned(), inner: String::new() };
     let earlier = library.received_folders()?.pop().map_or_else(|| library.former_received("p"), |it| Ok(Some(it)))?;
-    let (inner, mut survey) = (Inner::new(), Survey::default());
+    let (inner, mut survey) = (InnerFolders::new(), HashCache::default());
     let at = (&location, earlier.as_ref(), &inner);
     let title = Title::read(&origin.files["version.ini"], "version.ini").ok();
     let receipt = Receipt { manifest: Arc::clone(&manifest), title, authors: Vec::new(), attributes: Some(attributes) };
-    let mut unfetched = library.files_at_hand(at, &receipt, &mut survey, &mut |_| true)?;
+    let mut unfetched = library.find_present_files(at, &receipt, &mut survey, &mut |_| true)?;
     if let Some(deferred) = deferred {
         let update = library.plan(at, (&receipt, Default::default()), (&mut survey, None), &mut |_| true)?;
-        library.clear_away(update, &unfetched)?;
+        library.remove_in_advance(update, &unfetched)?;
         let files = 0..manifest.files().len();
         unfetched.deferred = files.filter(|file| deferred.contains(&manifest.files()[*file].path.as_str())).collect();
     }

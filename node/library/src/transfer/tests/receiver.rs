@@ -78,7 +78,7 @@ fn reception_ends_never_overfills_the_disk_and_changes_nothing_if_it_cannot_fit(
             overtaken = if rng.u8(..4) == 0 { overtaken + 1 } else { 0 };
             let sequel = if overtaken > 0 {
                 reception.handle_conflict()
-            } else if work == Work::ClearAway {
+            } else if work == Work::RemoveInAdvance {
                 disk.free += disk.lost.take().expect("there is something to remove");
                 reception.handle_cleared(Changes::default())
             } else {

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use banyan_library::transaction::{TransactionError, Whereabouts};
+use banyan_library::transaction::{HomeState, TransactionError};
 
 use super::{Root, local::Local};
 
@@ -30,9 +30,9 @@ impl Root {
 
     /// Whether `folder` is a copy of a folder that this library has fetched, or such a folder under another name. Blocks.
     pub(crate) fn is_users_copy(&self, folder: &str) -> Result<bool, TransactionError> {
-        match (self.library.whereabouts(folder)?, self.library.fetched(folder)?) {
-            (Some(Whereabouts::Moved), _) => Ok(true),
-            (Some(Whereabouts::Unrecorded), Some(package)) => Ok(!self.was_fetched_into(folder, package)?),
+        match (self.library.home_state(folder)?, self.library.fetched(folder)?) {
+            (Some(HomeState::Moved), _) => Ok(true),
+            (Some(HomeState::Unrecorded), Some(package)) => Ok(!self.was_fetched_into(folder, package)?),
             _ => Ok(false),
         }
     }

@@ -142,7 +142,7 @@ impl Root {
     /// rather than put beside it.
     fn is_in_the_way(&self, folder: &str, name: &str) -> bool {
         let is_ours =
-            self.library.whereabouts(folder).is_ok_and(|found| found.is_some()) || self.received(folder).is_some();
+            self.library.home_state(folder).is_ok_and(|found| found.is_some()) || self.received(folder).is_some();
         !is_ours && self.title(folder, name).ok().flatten().is_none_or(|title| title.name == name)
     }
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use banyan_library::{
-    Inner, ReceivedFolder,
+    InnerFolders, ReceivedFolder,
     manifest::PackageId,
     scan::find_version_file,
     store::{Store, StoreError},
@@ -63,7 +63,7 @@ impl Root {
     }
 
     /// The received folders that lie within the folder `top`. Blocks.
-    pub(crate) fn received_within(&self, top: &str) -> Inner {
+    pub(crate) fn received_within(&self, top: &str) -> InnerFolders {
         let below = format!("{top}/");
         let tops = tops_below(&lock(&self.received_folders), &below);
         tops.iter().filter_map(|inner| Some((inner[below.len()..].to_owned(), self.received(inner)?))).collect()

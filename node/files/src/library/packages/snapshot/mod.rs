@@ -19,7 +19,7 @@ use std::{
 };
 
 use banyan_library::{
-    LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, TransferName, TransferOptions,
+    INLINE_LINK_LIST_BYTES_MAX, LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, TransferName, TransferOptions,
     attributes::Attributes,
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
@@ -229,7 +229,7 @@ impl Snapshot {
             special: skipped.iter().filter(|(_, why)| why == SPECIAL).map(|(path, _)| path.clone()).collect(),
             outward_links: listing.outward_paths(),
             companions: listing.companions.clone(),
-            link_list: if transfer_name.is_dry_run || link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
+            link_list: if transfer_name.is_dry_run || link_list.len() <= INLINE_LINK_LIST_BYTES_MAX {
                 link_list
             } else {
                 Vec::new()

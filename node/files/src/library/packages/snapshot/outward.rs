@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use banyan_library::{Excludes, Hop, resolves, store::path_of};
+use banyan_library::{Excludes, PathEntry, resolves, store::path_of};
 use serde::{Deserialize, Serialize};
 
 use super::listing::Listing;
@@ -21,11 +21,13 @@ pub(super) struct Outward {
 }
 
 /// What is at the absolute `path`. Something that may not be looked at is assumed to exist. Blocks.
-pub(crate) fn hop_on_disk(path: &str) -> Hop {
+pub(crate) fn hop_on_disk(path: &str) -> PathEntry {
     match fs::read_link(name_of(if path.is_empty() { "/" } else { path })) {
-        Ok(text) => text_of(text.as_os_str()).map_or(Hop::Other, Hop::Link),
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Hop::Missing,
-        Err(_) => Hop::Other,
+        Ok(text) => text_of(text.as_os_str()).map_or(PathEntry::Other, PathEntry::Link),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            PathEntry::Missing
+        }
+        Err(_) => PathEntry::Other,
     }
 }
 
@@ -53,8 +55,8 @@ pub(super) fn is_outward(place: &Path, (source, excludes): (&Path, &Excludes)) -
     let mut has_left = false;
     resolves(&text(place), &mut |path| {
         has_left |= within(path, &source).is_none_or(|inside| is_excluded(path, inside, excludes));
-        let hop = if has_left { Hop::Missing } else { hop_on_disk(path) };
-        has_left |= matches!(&hop, Hop::Link(text) if text.starts_with('/'));
+        let hop = if has_left { PathEntry::Missing } else { hop_on_disk(path) };
+        has_left |= matches!(&hop, PathEntry::Link(text) if text.starts_with('/'));
         hop
     });
     has_left

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Query, ReceivedFolder, SUMMARIES_MAX, Sender, Summary,
+    Description, DescriptionId, INLINE_LINK_LIST_BYTES_MAX, Query, ReceivedFolder, SUMMARIES_MAX, Sender, Summary,
     TransferOptions, attributes::Attributes, cbor, manifest::PackageId, transaction::Receipt,
 };
 use tokio::time::sleep;
@@ -65,13 +65,13 @@ impl Receiver {
         }
         let (serial, options): (u32, TransferOptions) =
             self.exchange.ask(sender, Query::TransferOptions(package)).await?;
-        (attributes.terms?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
+        (attributes.terms?.serial == serial).then(|| attributes.with_options(options.into_received(now_ms())))
     }
 
     /// The options for the transfer `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
     pub(crate) fn options_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
         if let Some(snapshot) = self.packages.snapshot(package) {
-            return Some(cbor::encode(&(snapshot.terms.serial, snapshot.options.clone().told(now_ms()))));
+            return Some(cbor::encode(&(snapshot.terms.serial, snapshot.options.clone().into_sent(now_ms()))));
         }
         let Held::Complete { local, .. } = self.packages.held(package)? else { return None };
         let Content::Received(received, _) = &local.content else { return None };
@@ -149,10 +149,10 @@ impl Receiver {
 /// The options of `received`, as they are passed on.
 fn told_options(received: &ReceivedFolder) -> TransferOptions {
     let mut options = TransferOptions { begun_ms: Some(received.begun_ms), ..received.options.clone() };
-    if received.all_made().link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
-        options.link_list.clone_from(&received.all_made().link_list);
+    if received.generated_files().link_list.len() <= INLINE_LINK_LIST_BYTES_MAX {
+        options.link_list.clone_from(&received.generated_files().link_list);
     }
-    options.told(now_ms())
+    options.into_sent(now_ms())
 }
 
 /// Whether the transfer in `received` has targeted `peer` too, and the record has all that `peer` needs.

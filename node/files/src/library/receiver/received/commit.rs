@@ -7,7 +7,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
-    AfterAttempt, Applied, Changes, Effects, Made, Outcome, Survey, TransferOptions, Unfetched, Update,
+    AfterAttempt, Applied, Changes, Effects, GeneratedFiles, HashCache, Outcome, TransferOptions, Unfetched, Update,
     transaction::TransactionError,
 };
 use banyan_system::{lock, logging};
@@ -45,8 +45,8 @@ enum Committed {
 pub(super) fn plan(
     incoming: &Incoming,
     to: &Destination,
-    made: Made,
-    known: (&mut Survey, Option<&Unfetched>),
+    made: GeneratedFiles,
+    known: (&mut HashCache, Option<&Unfetched>),
     job: &Job,
 ) -> Result<Option<Update>, LibraryError> {
     match to.root.library.plan(to.at(), (&incoming.receipt, made), known, &mut |_| job.keep_going()) {
@@ -108,11 +108,11 @@ impl Receiver {
         let Some(made) = incoming.known_made(to) else { return Ok(false) };
         let folder_lock = self.lock_folder_for(job, (&to.root, &to.location.top)).await?;
         let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), incoming.clone(), to.clone());
-        let touch_up = move |root: &Root| {
+        let apply_metadata = move |root: &Root| {
             // Another transfer may have been committed meanwhile.
             let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
             let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
-            let update = plan(&known, &at, made, (&mut Survey::default(), None), &running)?;
+            let update = plan(&known, &at, made, (&mut HashCache::default(), None), &running)?;
             let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
             let is_change = update.changes().is_any();
             if is_change {
@@ -120,7 +120,7 @@ impl Receiver {
             }
             root.forget_received_in(update.record(), update.overlaps())?;
             remark_on(&running, &update);
-            let mut effects = record(root, root.library.touch_up(update)?, true);
+            let mut effects = record(root, root.library.apply_metadata(update)?, true);
             // The sender may not have heard the outcome of its command, as after a restart.
             if !is_change
                 && let Some(before) = at.earlier.as_ref().and_then(|it| it.receipt.attributes.as_ref())
@@ -130,7 +130,7 @@ impl Receiver {
             }
             Ok::<_, LibraryError>(Some(effects))
         };
-        let Some(committed) = to.root.operate(&self.cx, touch_up).await? else { return Ok(false) };
+        let Some(committed) = to.root.operate(&self.cx, apply_metadata).await? else { return Ok(false) };
         let bytes = incoming.receipt.manifest.bytes();
         job.set_bytes(bytes, bytes);
         job.note([format!("{} {} is here already", job.name, job.version)]);
@@ -138,7 +138,7 @@ impl Receiver {
     }
 
     /// Carries out the removals of the transfer ahead of its download, which leaves out the `unfetched` files.
-    pub(super) async fn clear_away(
+    pub(super) async fn remove_in_advance(
         self: &Arc<Self>,
         job: &Arc<Job>,
         (incoming, planned): (Incoming, Destination),
@@ -155,7 +155,7 @@ impl Receiver {
                 && let Some(made) = incoming.known_made(&to)
                 && let Some(update) = plan(&incoming, &to, made, (&mut progress.survey, None), &job)?
             {
-                let changes = root.library.clear_away(update, &unfetched)?;
+                let changes = root.library.remove_in_advance(update, &unfetched)?;
                 return Ok(progress.reception.handle_cleared(changes));
             }
             Ok(progress.reception.handle_conflict())

@@ -9,7 +9,7 @@ use std::{path::Path, sync::Arc};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    FolderLocation, Inner, ReceivedFolder, SUPERSEDED, Sender, Unfetched, fold,
+    FolderLocation, InnerFolders, ReceivedFolder, SUPERSEDED, Sender, Unfetched, fold,
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     store::{Kind, Store, parts, path_of},
     version_file::is_version_file_name,
@@ -31,14 +31,14 @@ pub(crate) struct Destination {
     pub(super) root: Arc<Root>,
     pub(super) location: FolderLocation,
     pub(super) earlier: Option<Arc<ReceivedFolder>>,
-    pub(super) inner: Inner,
+    pub(super) inner: InnerFolders,
     /// Whether anything but an empty folder is there.
     is_occupied: bool,
 }
 
 impl Destination {
     /// The location and the records, as the library's operations take them.
-    pub(super) fn at(&self) -> (&FolderLocation, Option<&ReceivedFolder>, &Inner) {
+    pub(super) fn at(&self) -> (&FolderLocation, Option<&ReceivedFolder>, &InnerFolders) {
         (&self.location, self.earlier.as_deref(), &self.inner)
     }
 

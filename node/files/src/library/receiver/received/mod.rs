@@ -21,8 +21,8 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    AfterAttempt, BeforePlan, LINK_LIST, Made, PausedDownload, ReceivedFolder, Sender, TransferOptions, Unfetched,
-    Work,
+    AfterAttempt, BeforePlan, GeneratedFiles, LINK_LIST, PausedDownload, ReceivedFolder, Sender, TransferOptions,
+    Unfetched, Work,
     attributes::Attributes,
     author::Author,
     piece::{PIECE_BYTES, Piece},
@@ -125,11 +125,14 @@ impl Incoming {
     }
 
     /// The version file and the link list, if the list is known without a download. An unknown version file is empty.
-    fn known_made(&self, to: &Destination) -> Option<Made> {
-        let before = to.earlier.as_ref().map(|earlier| earlier.all_made().clone()).unwrap_or_default();
+    fn known_made(&self, to: &Destination) -> Option<GeneratedFiles> {
+        let before = to.earlier.as_ref().map(|earlier| earlier.generated_files().clone()).unwrap_or_default();
         let told = self.made_file(LINK_LIST, &self.options().link_list);
         let link_list = told.or_else(|| self.made_file(LINK_LIST, &before.link_list))?;
-        Some(Made { version_file: self.made_file(VERSION_FILE, &before.version_file).unwrap_or_default(), link_list })
+        Some(GeneratedFiles {
+            version_file: self.made_file(VERSION_FILE, &before.version_file).unwrap_or_default(),
+            link_list,
+        })
     }
 }
 
@@ -205,15 +208,15 @@ impl Receiver {
         let opening = lock(progress).reception.open(download);
         match (opening, paused) {
             (BeforePlan::Abandon, Some(paused)) => self.abandon(&paused.root, paused.folder).await?,
-            (BeforePlan::TouchUp, _) if self.commit_shallow(job, &incoming, &to).await? => {
+            (BeforePlan::ApplyMetadata, _) if self.commit_shallow(job, &incoming, &to).await? => {
                 return Ok(AfterAttempt::Done);
             }
             _ => {}
         }
         let (work, unfetched) =
             self.next_step(job, (&incoming, &to), progress, download == PausedDownload::Here).await?;
-        if work == Work::ClearAway {
-            return self.clear_away(job, (incoming, to), unfetched, progress).await;
+        if work == Work::RemoveInAdvance {
+            return self.remove_in_advance(job, (incoming, to), unfetched, progress).await;
         }
         let mut fetched = self.open_for_received(job, &mut incoming, &to, unfetched).await?;
         if let Some(snapshot) = self.own_snapshot(job)? {

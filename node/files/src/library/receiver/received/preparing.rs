@@ -6,7 +6,9 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use banyan_library::{DiskSpace, FreedSpace, ReceiverState, SpaceDemand, SpaceNeed, Survey, Unfetched, Update, Work};
+use banyan_library::{
+    DiskSpace, FreedSpace, HashCache, ReceiverState, SpaceDemand, SpaceNeed, Unfetched, Update, Work,
+};
 use banyan_system::platform::files::{free_bytes, identity};
 
 use super::{Incoming, commit::plan, destination::Destination};
@@ -20,7 +22,7 @@ const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 /// What the attempts at one transfer have learned and done.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    pub(super) survey: Survey,
+    pub(super) survey: HashCache,
     pub(super) reception: ReceiverState,
     /// The space that each file takes, as far as it has been computed.
     needed_bytes: BTreeMap<usize, u64>,
@@ -47,7 +49,9 @@ impl Progress {
         job: &Job,
     ) -> Result<(Work, Unfetched), LibraryError> {
         let mut unfetched =
-            to.root.library.files_at_hand(to.at(), &incoming.receipt, &mut self.survey, &mut |_| job.keep_going())?;
+            to.root
+                .library
+                .find_present_files(to.at(), &incoming.receipt, &mut self.survey, &mut |_| job.keep_going())?;
         to.check_users_folder(incoming, &unfetched)?;
         // A refusal costs no download.
         let update = match incoming.known_made(to) {

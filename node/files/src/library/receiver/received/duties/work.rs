@@ -85,7 +85,7 @@ impl Receiver {
         let described = unwanted.run_until_cancelled(self.fetch_description(record, id));
         let mut description =
             self.cx.stop.run_until_cancelled(described).await.flatten().flatten().ok_or_else(no_source)?;
-        description.options = description.options.heard(now_ms());
+        description.options = description.options.into_received(now_ms());
         description.options.version = record.version;
         description.options.record = if record.standing().is_some() { record.bytes().to_vec() } else { Vec::new() };
 

@@ -6,8 +6,8 @@ use super::{
     Stamp,
     apply::{MODE_FAULT, Run, fault},
     plan::Steps,
-    survey::{is_folder_at, see_all},
-    tree::{Rights, Wanted},
+    survey::{is_folder_at, stat_all},
+    tree::{Permissions, Wanted},
 };
 use crate::{
     changes::Item,
@@ -25,21 +25,23 @@ impl<S: Store> Run<'_, S> {
         // A folder comes after its contents, since its new mode may lock the node out.
         let others = tree.wanted.iter().rev().filter(|(_, wanted)| wanted.file.is_none());
         paths.extend(others.map(|(path, _)| path.as_str()));
-        paths.retain(|path| !self.tally.failed.contains(*path));
+        paths.retain(|path| !self.results.failed.contains(*path));
         for (path, _, before) in steps.opened.iter().rev() {
-            let is_exact = tree.wanted.get(path).is_some_and(|wanted| matches!(wanted.rights, Rights::Exact(_)));
+            let is_exact =
+                tree.wanted.get(path).is_some_and(|wanted| matches!(wanted.permissions, Permissions::Exact(_)));
             let place = self.received.location.place(path);
             if !is_exact && is_folder_at(self.store, &place)? {
                 let restored = self.store.set_mode(&place, *before);
-                self.tally.note(path, restored);
+                self.results.note(path, restored);
             }
         }
         let groups: BTreeMap<&str, u32> =
             steps.puts.iter().zip(&steps.groups).filter_map(|((path, _), group)| Some((&**path, (*group)?))).collect();
         let mut changed = Vec::new();
-        for (path, seen) in paths.iter().zip(see_all(self.store, &self.received.location, &paths)?) {
+        for (path, seen) in paths.iter().zip(stat_all(self.store, &self.received.location, &paths)?) {
             let wanted = &tree.wanted[*path];
-            let rights = if path.is_empty() { steps.top_rights.unwrap_or(wanted.rights) } else { wanted.rights };
+            let permissions =
+                if path.is_empty() { steps.top_rights.unwrap_or(wanted.permissions) } else { wanted.permissions };
             match self.check(path, wanted, seen) {
                 Some(seen) => {
                     if let Some(&group) = groups.get(*path)
@@ -47,15 +49,15 @@ impl<S: Store> Run<'_, S> {
                     {
                         let place = self.received.location.place(path);
                         self.store.set_group(&place, group);
-                        self.stirred.insert(seen.found.inode);
+                        self.changed_inodes.insert(seen.found.inode);
                         changed.push((place, seen.found.kind));
                     }
-                    let set = self.set(path, (wanted, rights), seen, &mut changed);
-                    self.tally.note(path, set);
+                    let set = self.set(path, (wanted, permissions), seen, &mut changed);
+                    self.results.note(path, set);
                 }
                 // After a crash, users have had time to work with what had arrived.
                 None if self.again => {}
-                None => drop(self.tally.note(path, Err(fault(path, "it has changed while it was put in place")))),
+                None => drop(self.results.note(path, Err(fault(path, "it has changed while it was put in place")))),
             }
         }
         // The node may no longer be allowed to open some of them. The next transfer sets what a crash has undone.
@@ -70,15 +72,15 @@ impl<S: Store> Run<'_, S> {
         for (path, entry) in &mut self.received.entries {
             if let Some(stamp) = &mut entry.stamp
                 && stamp.inode() != 0
-                && self.stirred.contains(&stamp.inode())
+                && self.changed_inodes.contains(&stamp.inode())
             {
                 paths.push(path.as_str());
                 stamps.push(stamp);
             }
         }
-        for (stamp, seen) in stamps.into_iter().zip(see_all(self.store, &self.received.location, &paths)?) {
+        for (stamp, seen) in stamps.into_iter().zip(stat_all(self.store, &self.received.location, &paths)?) {
             match seen {
-                _ if self.again => *stamp = stamp.doubted(),
+                _ if self.again => *stamp = stamp.unverified(),
                 Some(seen) if stamp.fits(&seen.found) => *stamp = Stamp::of(&seen),
                 _ => {}
             }
@@ -105,7 +107,7 @@ impl<S: Store> Run<'_, S> {
         if is_it && wanted.file.is_some() {
             entry.stamp = Some(Stamp::of(&status));
             if self.again || self.tree.first_name(path, wanted).is_some() {
-                self.stirred.insert(found.inode);
+                self.changed_inodes.insert(found.inode);
             }
         }
         if is_it { seen } else { None }
@@ -115,7 +117,7 @@ impl<S: Store> Run<'_, S> {
     fn set(
         &mut self,
         path: &str,
-        (wanted, rights): (&Wanted, Rights),
+        (wanted, permissions): (&Wanted, Permissions),
         Status { found, mode, is_linked, .. }: Status,
         changed: &mut Vec<(String, Kind)>,
     ) -> Result<(), StoreError> {
@@ -124,13 +126,13 @@ impl<S: Store> Run<'_, S> {
             && time != modified_ns(&found)
         {
             store.set_time(&place, time);
-            self.stirred.insert(found.inode);
+            self.changed_inodes.insert(found.inode);
             if let (Some(entry), Some(_)) = (self.received.entries.get_mut(path), wanted.file) {
                 entry.stamp = store.status(&place)?.as_ref().map(Stamp::of);
             }
         }
         let Some(mode) = mode else { return Ok(()) };
-        let right = rights.applied_to(mode);
+        let right = permissions.applied_to(mode);
         if right == mode || found.kind == Kind::Other || !self.received.has_modes {
             return Ok(());
         }
@@ -143,7 +145,7 @@ impl<S: Store> Run<'_, S> {
         // Another hard link to the file may have been given the mode just now.
         if wanted.file.is_none() || store.mode(&place)? != Some(right) {
             store.set_mode(&place, right)?;
-            self.stirred.insert(inode);
+            self.changed_inodes.insert(inode);
         }
         if store.mode(&place)? != Some(right) {
             return Err(fault(path, MODE_FAULT));

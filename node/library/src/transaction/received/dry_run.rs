@@ -5,10 +5,10 @@ use std::{collections::BTreeSet, io};
 use super::{
     Effects, Entry, Library, TransactionError, Update,
     apply::{LINK_FAULT, MODE_FAULT, fault},
-    effects::Tally,
+    effects::StepResults,
     old_copies,
     plan::Replaces,
-    survey::{check_comparable, nearest_folder, see},
+    survey::{check_comparable, nearest_folder, stat},
 };
 use crate::{
     changes::{Change, Item},
@@ -21,14 +21,14 @@ use crate::{
 const STICKY: u32 = 0o1000;
 
 /// The state of a forecast. All paths begin at the received folder's top.
-struct Forecast<'a, S> {
+struct DryRun<'a, S> {
     store: &'a S,
     update: &'a Update,
     /// The folders that the node would temporarily make accessible to itself.
     opened: BTreeSet<&'a str>,
     /// The folders that would be new, and so be empty and the node's own.
     made: BTreeSet<&'a str>,
-    tally: Tally,
+    results: StepResults,
 }
 
 impl<S: Store> Library<S> {
@@ -38,12 +38,12 @@ impl<S: Store> Library<S> {
     /// The disk fails.
     pub fn forecast(&self, update: &Update) -> Result<(Effects, Vec<(Change, String)>), TransactionError> {
         let (steps, location) = (&update.steps, &update.received.location);
-        let mut forecast = Forecast {
+        let mut forecast = DryRun {
             store: &self.store,
             update,
             opened: BTreeSet::new(),
             made: BTreeSet::new(),
-            tally: Tally::default(),
+            results: StepResults::default(),
         };
         for (path, ..) in &steps.opened {
             if forecast.is_own(path)? {
@@ -52,50 +52,50 @@ impl<S: Store> Library<S> {
         }
         if steps.is_version_file_edited && legacy::received_folders::has_version_file(&self.store, &location.top)? {
             let result = forecast.set_aside(VERSION_FILE);
-            forecast.tally.note("", result);
+            forecast.results.note("", result);
         }
         let mut put = BTreeSet::new();
         for (path, replaces) in steps.stages(&update.tree).concat() {
-            if !forecast.tally.hold(path, steps) {
+            if !forecast.results.hold(path, steps) {
                 let result = forecast.put(path, replaces);
-                forecast.tally.note(path, result);
+                forecast.results.note(path, result);
             }
             put.insert(path);
         }
-        if !forecast.tally.postpone(steps) {
+        if !forecast.results.postpone(steps) {
             forecast.remove_all(&steps.removals);
         }
         // A change without a put is one of the mode.
         for planned in steps.planned.iter().filter(|it| it.change == Change::Changed && !put.contains(&it.path)) {
             if !forecast.is_own(&planned.path)? {
-                forecast.tally.note(&planned.path, Err(fault(&planned.path, MODE_FAULT)));
+                forecast.results.note(&planned.path, Err(fault(&planned.path, MODE_FAULT)));
             }
         }
-        let tally = forecast.tally;
+        let results = forecast.results;
         let listed =
-            steps.planned.iter().filter(|it| tally.happens(it)).map(|it| (it.change, it.shown(location))).collect();
-        let changes = tally.count(&steps.planned, steps.kept);
-        Ok((tally.into_effects(changes, steps), listed))
+            steps.planned.iter().filter(|it| results.happens(it)).map(|it| (it.change, it.shown(location))).collect();
+        let changes = results.count(&steps.planned, steps.kept);
+        Ok((results.into_effects(changes, steps), listed))
     }
 }
 
-impl<'a, S: Store> Forecast<'a, S> {
+impl<'a, S: Store> DryRun<'a, S> {
     fn place(&self, path: &str) -> String {
         self.update.received.location.place(path)
     }
 
     fn is_own(&self, path: &str) -> Result<bool, StoreError> {
-        Ok(see(self.store, &self.place(path))?.is_none_or(|seen| seen.is_own))
+        Ok(stat(self.store, &self.place(path))?.is_none_or(|seen| seen.is_own))
     }
 
     /// Whether `path` is a folder that holds more than what has been removed.
     fn holds_more(&self, path: &str) -> bool {
         let names = self.store.list(&self.place(path)).unwrap_or_default();
-        names.iter().any(|entry| !self.tally.removed.contains(&path_of(path, &entry.name)))
+        names.iter().any(|entry| !self.results.removed.contains(&path_of(path, &entry.name)))
     }
 
     /// Checks that the node may make, replace or remove the name `path`.
-    fn check_rights(&self, path: &str) -> Result<(), StoreError> {
+    fn check_may_change(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path);
         let folder = nearest_folder(self.store, parent(&place))?;
         if let Some(inside) = self.update.received.location.within(folder)
@@ -105,7 +105,7 @@ impl<'a, S: Store> Forecast<'a, S> {
         }
         self.store.check_writable(folder)?;
         if !folder.is_empty()
-            && see(self.store, folder)?.is_some_and(|it| !it.is_own && it.mode.unwrap_or(0) & STICKY != 0)
+            && stat(self.store, folder)?.is_some_and(|it| !it.is_own && it.mode.unwrap_or(0) & STICKY != 0)
             && !self.is_own(path)?
         {
             return Err(StoreError::from_io(path, io::ErrorKind::PermissionDenied.into()));
@@ -114,9 +114,9 @@ impl<'a, S: Store> Forecast<'a, S> {
     }
 
     /// Checks that the node has the permissions to see whether `entry` is still at `path`, and whether a folder there is empty.
-    fn check_sight(&self, path: &str, entry: &Entry) -> Result<(), StoreError> {
+    fn check_visible(&self, path: &str, entry: &Entry) -> Result<(), StoreError> {
         let place = self.place(path);
-        match see(self.store, &place)? {
+        match stat(self.store, &place)? {
             Some(seen) if seen.found.kind != Kind::Dir => check_comparable(self.store, &place, &seen, entry),
             Some(_) if !self.opened.contains(path) => self.store.list(&place).map(drop),
             _ => Ok(()),
@@ -125,37 +125,37 @@ impl<'a, S: Store> Forecast<'a, S> {
 
     fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
         let aside = old_copies::free_place(self.store, self.update.at(), path)?;
-        self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
+        self.results.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
         Ok(())
     }
 
     fn remove_all(&mut self, removals: &[(String, Entry)]) {
         for (path, entry) in removals {
-            if self.tally.note(path, self.check_sight(path, entry))
+            if self.results.note(path, self.check_visible(path, entry))
                 && !self.holds_more(path)
-                && self.tally.note(path, self.check_rights(path))
+                && self.results.note(path, self.check_may_change(path))
             {
-                self.tally.removed.insert(path.clone());
+                self.results.removed.insert(path.clone());
             } else {
-                self.tally.note_unremoved(path, &entry.item, &self.update.tree);
+                self.results.note_unremoved(path, &entry.item, &self.update.tree);
             }
         }
     }
 
     fn put(&mut self, path: &'a str, replaces: &Replaces) -> Result<(), StoreError> {
         let wanted = &self.update.tree.wanted[path];
-        if self.update.tree.first_name(path, wanted).is_some_and(|first| self.tally.failed.contains(first)) {
+        if self.update.tree.first_name(path, wanted).is_some_and(|first| self.results.failed.contains(first)) {
             return Err(fault(path, LINK_FAULT));
         }
-        if !path.is_empty() && self.tally.failed.contains(parent(path)) {
+        if !path.is_empty() && self.results.failed.contains(parent(path)) {
             return Err(fault(path, "its folder has not arrived"));
         }
         if path.is_empty() || !self.made.contains(parent(path)) {
             if let Replaces::This(entry) = replaces {
-                self.check_sight(path, entry)?;
+                self.check_visible(path, entry)?;
             }
-            self.check_rights(path)?;
-            let is_in_the_way = match see(self.store, &self.place(path))? {
+            self.check_may_change(path)?;
+            let is_in_the_way = match stat(self.store, &self.place(path))? {
                 None => false,
                 Some(seen) if seen.found.kind == Kind::Dir => self.holds_more(path),
                 Some(_) => matches!(replaces, Replaces::Nothing),
