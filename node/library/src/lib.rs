@@ -10,7 +10,7 @@
 //! peers. [`push`] gives different pieces to different peers, so that the source uploads a package about once for any
 //! number of targets.
 //!
-//! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`, which re-exports these modules in `library`.
+//! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`.
 
 pub mod attributes;
 pub mod author;

@@ -1,4 +1,7 @@
 //! The catalogs of all nodes, merged.
+//!
+//! A catalog lists the packages that one node offers. Its digest arrives in that node's row (its entry in the gossiped peer
+//! table), and the catalog is fetched whenever the digest changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,7 @@
 //! A node's catalog: the packages that it offers.
 //!
-//! A node's row carries the revision and the digest of its catalog; the catalog itself is fetched by digest from any
+//! A node's row (its entry in the gossiped peer table) carries only the revision and the digest of its catalog.
+//! The catalog itself is fetched by digest from any
 //! peer that announces it. On the wire it is CBOR: `[1, revision, [[package, name, version, bytes, files, holding],
 //! …]]`, sorted by package. [`merged`] joins the catalogs of all nodes.
 

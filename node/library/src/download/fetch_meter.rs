@@ -1,5 +1,7 @@
 //! The rate at which a node fetches pieces into its site. It is averaged over seconds,
 //! because other nodes see only whole pieces.
+//!
+//! A site is a group of nodes with no bottleneck link between them; *near* peers are in this node's site.
 
 use std::time::Duration;
 

@@ -4,16 +4,18 @@
 //! quarter of a second at its measured rate. Each source has two spans outstanding, so a fast source never waits for a
 //! slow one. One window limits all bytes that are requested or waiting for the disk. The rarest pieces come first
 //! (Legout and others, "Rarest first and choke algorithms are enough", 2006). Equally rare pieces are requested in
-//! order, or in an order of this node's own while other nodes may also fetch the package. Near the end, an idle source takes over pieces that
-//! other sources have not begun. After that, pieces that they have begun are requested a second time, within a budget
-//! of duplicate bytes.
+//! order, or in an order of this node's own while other nodes may also fetch the package. Near the end, an idle source
+//! takes over pieces that other sources have not begun. After that, pieces that they have begun are requested a second
+//! time, within a budget of duplicate bytes.
 //!
 //! Each piece comes from a single source, so a wrong hash identifies the sender. A source that sends two corrupt
 //! pieces, or an unrequested one, is *quarantined*: it is not used again. A source gets requests for at most two pieces
 //! until one of its pieces has been verified. The stall timeout depends on the source's own rate. The outstanding
 //! pieces of a stalled source are requested from other sources.
 //!
-//! The targets of a push form a ring, in which each fetches from the one before it (`ring.rs`).
+//! The targets of a push (one node sending a package to many) form a ring, in which each fetches from the one before it
+//! (`ring.rs`).
+//! A site is a group of nodes with no bottleneck link between them.
 //! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
 //! A congested source with a complete copy counts as being outside too (`seeders.rs`).
 //! Until the sites can be known, a download asks few sources at once (`start.rs`).

@@ -25,7 +25,7 @@ pub(super) enum Order {
     ScoredOnly(PeerId),
 }
 
-/// The rendezvous score of `node` for `lot`. All versions of Banyan must compute the same score.
+/// The rendezvous-hashing score of `node` for a group of pieces, its `lot`. All versions of Banyan must compute the same score.
 pub(super) fn score(node: &PeerId, lot: u64) -> u64 {
     mix_peer(lot, node)
 }

@@ -1,4 +1,7 @@
 //! Request scheduling: the part of [`Download`] that assigns pieces to sources.
+//!
+//! A request covers a *span*: a run of consecutive pieces. The *window* limits the bytes in flight. A source is *near* if it is
+//! in this node's site (no bottleneck link lies between them), and *outside* otherwise.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,11 @@
-//! Pipelined broadcast: the targets of a push pass its pieces around a *ring*.
+//! Pipelined broadcast: the targets of a push (one node sending a package to many) pass its pieces around a *ring*.
+//! The targets are its *members*, and to *follow* one is to subscribe to its announcements of pieces.
 //!
 //! Each target fetches from its upstream neighbour, in the order in which that one got the pieces. So every link carries
 //! one stream in each direction, and a target's work does not depend on the number of targets.
 //!
-//! A target also follows the next few members upstream, but sees their pieces later, by [`BYPASS_DELAY`] for each member in between.
+//! A target also follows the next few members upstream, but sees their pieces later, by [`BYPASS_DELAY`] for each member
+//! in between.
 //! While its neighbour keeps up, it has those pieces by then. A neighbour that is slow, silent or gone is thus bypassed.
 //!
 //! The members come up in any order. A target that began with the first to answer would share that member's uplink with

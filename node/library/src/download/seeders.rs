@@ -3,6 +3,9 @@
 //! A server that is alone behind a narrow link gets no site of its own: surveys cannot tell that link from the server's uplink.
 //! Either way, each piece should pass the bottleneck once. So such a seeder counts as being outside, and the nodes that fetch
 //! from it [divide the pieces](super::site).
+//!
+//! A site is a group of nodes with no bottleneck link between them. Nodes find those links by a *survey*: a measurement
+//! of delays.
 
 use std::collections::BTreeSet;
 

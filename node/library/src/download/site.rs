@@ -8,6 +8,8 @@
 //! An owner *lags* if it is much slower than this node, or fetches nothing. Each of its pieces then passes to the next
 //! node in that piece's ranking. That node fetches such pieces in the reverse of the owner's order. If all other owners
 //! lag, this node owns every piece, so this scheme never keeps a node from getting a piece.
+//!
+//! A site is a group of nodes with no bottleneck link between them; *near* peers are in this node's site.
 
 use std::{
     cmp::Reverse,
@@ -249,6 +251,7 @@ impl Download {
             self.sources.iter().filter(|(peer, _)| !site.topology.is_near(peer)).map(|(_, source)| source).collect();
         let offering = site.topology.pusher.and_then(|peer| self.sources.get(&peer)).filter(|it| !it.have.is_full());
 
+        // Each entry of `share` is (priority, order within that priority, piece).
         let (mut share, mut working, mut queues) = (Vec::new(), BTreeSet::new(), Queues::default());
         for piece in 0..self.pieces.stored().len() {
             let has_it = |source: &Source| source.have.contains(Piece(piece));
@@ -276,6 +279,7 @@ impl Download {
         // Shares are uneven. The last owners take over the connections of those that are done, and so keep the link busy.
         let counts = |fallback_owner: &&PeerId| working.contains(fallback_owner) || self.may_lack_fetchers(now);
         site.owner_count = fallback_owners.iter().filter(counts).count().max(1);
+        // Owners take turns only on a slow link that has shown queueing delay.
         let is_narrow = site.best_rate().is_none_or(|rate| rate < TURNS_RATE_MAX)
             && offering.is_none()
             // A turn moves on only at a review, so the link would be idle if reviews were rare.

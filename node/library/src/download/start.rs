@@ -7,6 +7,9 @@
 //! - asks only as many sources at once as its total rate keeps busy,
 //! - gives each source the stall timeout of a source in another site, and
 //! - begins with the pieces that this node is most likely to [own](super::site) later.
+//!
+//! A site is a group of nodes with no bottleneck link between them. Nodes find those links by a *survey*: a measurement
+//! of delays.
 
 use std::time::{Duration, Instant};
 

@@ -2,6 +2,8 @@
 //!
 //! TCP does not share a full link fairly: one connection may get a tenth of its neighbours' rate for many seconds. It never
 //! stalls, yet the whole site waits for its piece. The earlier the piece moves to another source, the fewer bytes are wasted.
+//!
+//! A site is a group of nodes with no bottleneck link between them; *near* peers are in this node's site.
 
 use std::time::{Duration, Instant};
 

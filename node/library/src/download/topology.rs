@@ -1,4 +1,6 @@
 //! The sites of a download's peers, and the choice of sources by site.
+//!
+//! A site is a group of nodes with no bottleneck link between them; *near* peers are in this node's site.
 
 use std::collections::{BTreeMap, BTreeSet};
 

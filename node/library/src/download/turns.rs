@@ -1,7 +1,10 @@
 //! Limits how many of a site's owners (the nodes that fetch from outside) use a narrow link at once: they take turns.
 //!
-//! Six connections through a link of 20 Mbit/s lose a fifth of their packets, and TCP then starves some of them. So only the owners
-//! with the longest queues of pieces fetch. All owners compute the same queues, and all finish at about the same time.
+//! Six connections through a link of 20 Mbit/s lose a fifth of their packets, and TCP then starves some of them. So only
+//! the owners with the longest queues of pieces fetch. All owners compute the same queues, and all finish at about the
+//! same time.
+//!
+//! A site is a group of nodes with no bottleneck link between them; *near* peers are in this node's site.
 
 use std::collections::BTreeMap;
 

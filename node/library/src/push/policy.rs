@@ -1,4 +1,4 @@
-//! The targets of a push, and the peers from which a node accepts one.
+//! The targets of a push (one node sending a package to others), and the peers from which a node accepts one.
 
 use std::{collections::BTreeSet, str::FromStr};
 

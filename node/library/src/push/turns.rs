@@ -3,6 +3,8 @@
 //! Two streams would share the uplink unevenly, and the whole ring would wait behind the pieces of the slower one. But a
 //! slow target can be recognised only by comparison, so the targets take *turns*, each four times as long as the one
 //! before. A target that is less than half as fast as the previous one gets only a turn of the initial length.
+//!
+//! The ring is the chain in which the receivers of a push (the targets) forward pieces to each other.
 
 use std::time::{Duration, Instant};
 

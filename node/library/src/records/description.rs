@@ -1,7 +1,7 @@
 //! The *description* of a transfer: all that a receiver needs from the sender beside the manifest and the pieces.
 //!
-//! Every receiver can rebuild it from what it has stored, and a record has its hash. So a node that comes later gets the
-//! same modes, dates and exclusions from any peer, without having to trust that peer.
+//! Every receiver can rebuild it from what it has stored, and the signed record of a transfer has its hash. So a node that
+//! comes later gets the same modes, dates and exclusions from any peer, without having to trust that peer.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,6 @@
 //! The *duties* of a node: the desired state that the transfer records imply for it. Each node derives its own.
+//!
+//! A transfer record is a signed statement that some content belongs on some nodes. Duties are reconciled like any desired state.
 
 use std::sync::Arc;
 

@@ -42,7 +42,7 @@ struct CachedFile {
     hashes: FileHashes,
 }
 
-/// A row of the index: path, size, time, inode, root hash, piece hashes. A row without a root hash is either
+/// An entry (row) of the stored index: path, size, time, inode, root hash, piece hashes. A row without a root hash is either
 /// [`FORMAT`], or `NAME/` for a package whose id ignores empty folders.
 type Row = (String, u64, i128, u64, ByteBuf, ByteBuf);
 

@@ -188,7 +188,8 @@ pub fn read_all<S: Store>(store: &S, path: &str, bytes_max: u64) -> Result<Optio
     }
 }
 
-/// As [`read_all`], for one of the library's own files. An entry of the wrong kind or size is not that file, and counts as missing.
+/// As [`read_all`], for one of the library's own files. An entry of the wrong kind or size is not that file, and counts
+/// as missing.
 pub(crate) fn read_if_valid<S: Store>(store: &S, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, StoreError> {
     match read_all(store, path, bytes_max) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(None),

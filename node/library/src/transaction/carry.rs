@@ -2,6 +2,8 @@
 //!
 //! Only files that the library is known to have written stay behind to be removed. This module only moves files, so an
 //! interrupted attempt can simply be repeated.
+//!
+//! A folder's *inventory* lists the files that the library wrote there, and `local/` holds a package's unpacked installation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -2,6 +2,8 @@
 //!
 //! The two folders may hold the same package, so only a marker in the outgoing one tells recovery whether the exchange has
 //! happened. The exchange goes through `swap/` because peers are served the new version's pieces from `new/`.
+//!
+//! The *intent* is an operation's commit record. `new/` and `old/` hold the incoming and the outgoing version in its work folder.
 
 use super::{Intent, Library, Report, TransactionError, Work, carry, layout::OUTGOING_MARKER};
 use crate::store::{Access, Store, StoreError, parent, path_of};

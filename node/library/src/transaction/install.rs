@@ -1,4 +1,6 @@
 //! Install, uninstall and removal of packages that are in place.
+//!
+//! The *intent* is an operation's commit record. `new/` and `old/` hold the incoming and the outgoing version in its work folder.
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 //!
 //! They stay at their paths, in a folder with an empty inventory and no marker: the library has written nothing there. The
 //! next download or install replaces that folder as an update would, and so takes the files over.
+//!
+//! The *intent* is an operation's commit record. `new/` and `old/` hold the incoming and the outgoing version in its work folder.
 
 use super::{
     Intent, Library, Report, TransactionError, Work, carry,

@@ -39,9 +39,8 @@
 //! Recovery runs at start-up and before the next operation on the package. It finishes an operation that has an intent.
 //! Without an intent it clears the work folder, but keeps a download so that it can resume.
 //!
-//! Without an exchange, after the existing folder has moved and until `new/` is in place, the package is in `old/`. [`Library::place`] finds
-//! it there. So during an update the old version stays
-//! usable until the new one is in place and durable.
+//! Without an exchange, after the existing folder has moved and until `new/` is in place, the package is in `old/`.
+//! [`Library::place`] finds it there. So during an update the old version stays usable until the new one is in place and durable.
 //!
 //! A removal with a `new/` leaves the user's files in place (`kept`). Apart from such a folder, nothing without a marker of
 //! this library is ever replaced or removed, nor is a folder that was copied or renamed. In the work folders,

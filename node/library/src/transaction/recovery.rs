@@ -1,4 +1,6 @@
 //! Crash recovery: committed transactions are finished, the others rolled back.
+//!
+//! The *intent* is an operation's commit record. `new/` and `old/` hold the incoming and the outgoing version in its work folder.
 
 use super::{
     Area, Intent, Library, Report, TransactionError, Work,

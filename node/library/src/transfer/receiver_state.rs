@@ -1,5 +1,7 @@
 //! The state machine of a transfer's receiver. It makes *attempts*: each looks at the received folder, and then either removes
 //! files, or fetches and commits. It makes further attempts if disk space is short, or if the received folder changes during one.
+//!
+//! A received folder is the destination that `banyan send` keeps up to date.
 
 use std::collections::BTreeSet;
 

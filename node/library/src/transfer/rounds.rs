@@ -1,5 +1,7 @@
 //! The state machine of a transfer's sender. It works in *rounds*: each serves the nodes that are online and lack the
 //! package. There are further rounds while the transfer is kept on offer, and after a file has changed during one.
+//!
+//! A *snapshot* is the listed and hashed state of the source, and the *audience* is the set of nodes that `--to` selects.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +34,7 @@ pub struct Rounds<E> {
     /// Whether the source is listed again for nodes that come online later.
     is_relisted: bool,
     known: Known,
-    /// The nodes that have answered that they have no library, although their rows show one.
+    /// The nodes that have answered that they have no library, although the peer table shows one.
     without_library: BTreeSet<PeerId>,
     is_listing_fresh: bool,
     /// The targets of the present round.

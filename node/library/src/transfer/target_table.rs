@@ -134,7 +134,7 @@ impl TargetTable {
         }
     }
 
-    /// `peer` has reported the state `said`.
+    /// `peer` has reported `state`.
     pub fn handle_state(&mut self, peer: PeerId, state: PushState) {
         let Some(target) = self.recipients.get_mut(&peer) else { return };
         if state == PushState::Ready && self.is_barrier_open {

@@ -18,7 +18,8 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// Memory limit of an xz decoder, in KiB. `xz -9` needs 65 MiB, and the highest level of 7-Zip needs 257 MiB.
 const XZ_MEMORY_KIB_MAX: u32 = 320 * 1024;
 
-/// Unpacks a package's `.zip` and `.tar.zst` archives, including those in subfolders, into the top folder. Copies all other files.
+/// Unpacks a package's `.zip` and `.tar.zst` archives, including those in subfolders, into the top folder. Copies all
+/// other files.
 #[derive(Debug)]
 pub struct Archives;
 

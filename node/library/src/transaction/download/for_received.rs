@@ -1,4 +1,6 @@
 //! A download for a [received folder](crate::transaction::received). It holds only the files that the received folder lacks.
+//!
+//! A received folder is one that `banyan send` keeps up to date in place. Its new files are staged in `new/` of a work folder.
 
 use std::sync::Arc;
 
@@ -76,7 +78,8 @@ impl<S: Store> Library<S> {
 }
 
 impl<S: Store> Download<S> {
-    /// Makes the folders for the files that will come from `new/`, as far as they have to inherit from the received folder at `location`.
+    /// Makes the folders for the files that will come from `new/`, as far as they have to inherit from the received
+    /// folder at `location`.
     pub(super) fn stage_folders(
         &self,
         location: &FolderLocation,
@@ -127,7 +130,8 @@ impl<S: Store> Download<S> {
     /// Commits `update`, which was planned for this [sealed](Download::seal) download, and carries it out.
     ///
     /// # Errors
-    /// [`TransactionError::Incomplete`] if a file that has moved was changed just now. The disk fails. If the plan was written, recovery finishes the update.
+    /// [`TransactionError::Incomplete`] if a file that has moved was changed just now. The disk fails. If the plan was
+    /// written, recovery finishes the update.
     pub fn commit_update(mut self, update: Update) -> Result<Applied, TransactionError> {
         // Some systems cannot move a folder that contains an open file.
         self.journal = None;

@@ -1,4 +1,6 @@
 //! A download on the disk: pieces come in any order, and at the end the package is put in place.
+//!
+//! Files are staged in `new/` of a work folder. A *checkpoint* syncs them, and records their pieces in a journal for resuming.
 
 mod for_received;
 pub(crate) mod writing;
@@ -309,9 +311,9 @@ impl<S: Store> Download<S> {
     /// the version file has no name. Reports which existing files were kept, renamed or removed.
     ///
     /// # Errors
-    /// Pieces are missing, also if a file kept from the old version has changed; unpacking fails; the commit was cancelled; the existing folder is not this library's; or the
-    /// disk is full or fails. All pieces are kept for a retry. If the disk failed after the intent was written,
-    /// recovery finishes the commit.
+    /// Pieces are missing, also if a file kept from the old version has changed; unpacking fails; the commit was
+    /// cancelled; the existing folder is not this library's; or the disk is full or fails. All pieces are kept for a
+    /// retry. If the disk failed after the intent was written, recovery finishes the commit.
     pub fn commit(
         mut self,
         title: &str,

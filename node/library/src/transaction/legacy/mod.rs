@@ -5,8 +5,8 @@
 //!   no entry that marks the format, and its ids ignore empty folders.
 //! - Early versions recorded no [home](super::home) of a fetched folder.
 //! - Up to 0.2.0, a transfer was put in place as a package: see [`senders`], [`links`] and [`received_folders`]. It had no terms.
-//! - The record of a received folder from 0.3.0 has empty options, and a plan from then has no groups. Only that version uses the fourth
-//!   field of a record's entry.
+//! - The record of a received folder from 0.3.0 has empty options, and a plan from then has no groups. Only that version
+//!   uses the fourth field of a record's entry.
 //! - Up to 0.5.0, the word `guarded` in the terms of a transfer without `--delete` allowed some removals. It now allows none.
 
 pub(super) mod links;

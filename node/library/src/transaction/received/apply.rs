@@ -2,6 +2,10 @@
 //!
 //! A step that fails is reported and the others continue, so that a folder which the node may not write blocks nothing else. Each
 //! step looks at the disk again: users may have worked there since the plan was made, especially after a crash.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
+//! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

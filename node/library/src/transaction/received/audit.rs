@@ -1,4 +1,7 @@
 //! Compares a received folder with its record, and removes it.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
 use std::{collections::BTreeSet, io};
 

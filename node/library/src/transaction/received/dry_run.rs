@@ -1,4 +1,7 @@
-//! The dry run (*forecast*) of an update: goes through the steps of a plan as the commit would, and changes nothing.
+//! The dry run of an update: goes through the steps of a plan as the commit would, and changes nothing.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
 
 use std::{collections::BTreeSet, io};
 
@@ -20,7 +23,7 @@ use crate::{
 /// The mode bit of a folder in which only owners may remove a name.
 const STICKY: u32 = 0o1000;
 
-/// The state of a forecast. All paths begin at the received folder's top.
+/// The state of a dry run. All paths begin at the received folder's top.
 struct DryRun<'a, S> {
     store: &'a S,
     update: &'a Update,

@@ -1,4 +1,6 @@
 //! The effects of an update at each path, and their summary for the sender. An update and its dry run count them alike.
+//!
+//! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,7 @@
-//! The part of a plan that makes an [exact](crate::options::TransferOptions::exact) copy: it also removes what no transfer has put
-//! into the received folder, and what users have changed there.
+//! The part of a plan that makes an [exact](crate::options::TransferOptions::exact) copy: it also removes what no
+//! transfer has put into the received folder, and what users have changed there.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
 
 use std::collections::{BTreeMap, BTreeSet};
 

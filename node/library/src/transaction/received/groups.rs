@@ -1,5 +1,8 @@
 //! Plans the Unix groups of an update. Groups are not sent, so the receiver's own stay as they are: a file keeps the
 //! group of the one that it replaces, and anything new gets that of its folder in the received folder.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *put* is a step that adds or replaces a path.
 
 use super::plan::Planner;
 use crate::{

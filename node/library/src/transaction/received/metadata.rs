@@ -1,4 +1,6 @@
 //! The last stage of an update: gives files, links and folders their groups, modes and dates, and notes the files' stamps.
+//!
+//! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
 use std::collections::BTreeMap;
 

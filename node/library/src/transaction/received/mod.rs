@@ -5,7 +5,8 @@
 //! folder is the user's. A received folder is identified by its path: any sender can update it, or one of its [`parts`].
 //!
 //! An update has three stages:
-//! 1. The [`HashCache`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
+//! 1. [`Library::find_present_files`] finds the files that are in place already, or have only [moved](moves).
+//!    The others are downloaded into `new/`.
 //! 2. [`Library::plan`] compares the transfer with the record and the disk, and lists the steps. It changes nothing.
 //! 3. The commit writes the plan into the work folder, carries out its steps, and replaces the record. Each step can be
 //!    repeated, so recovery carries out the whole plan again.

@@ -2,6 +2,9 @@
 //!
 //! Such a file is not downloaded. Just before the commit it gets a hard link in `new/`, and is then treated like a
 //! downloaded one. So it keeps its old name until it has the new one, and files can swap their names.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 

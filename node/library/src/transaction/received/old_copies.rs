@@ -53,7 +53,8 @@ pub(super) fn set_aside<S: Store>(
     name(&place, &aside).map(|()| aside)
 }
 
-/// The old copy of `path` at `aside`, for a message: from the received folder's top, or from the library if it is in the backup folder.
+/// The old copy of `path` at `aside`, for a message: from the received folder's top, or from the library if it is in the
+/// backup folder.
 pub(super) fn shown(path: &str, aside: &str) -> String {
     if aside.starts_with(BACKUP_DIR) { aside.to_owned() } else { path_of(parent(path), name_of(aside)) }
 }

@@ -5,6 +5,8 @@
 //! had its path, or if it [came from](TransferOptions::part_of) a folder with the outer one's name. Any other inner
 //! received folder stays separate, unless the outer transfer covers its path. So does a part that the outer folder has
 //! never had, unless the outer transfer may remove files.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
 
 use std::{
     borrow::Cow,
@@ -51,7 +53,8 @@ impl ReceivedFolder {
         Some(part)
     }
 
-    /// Whether this received folder, at `top` within the location `whole`, is a part of what was sent there. `record` is that of `whole`.
+    /// Whether this received folder, at `top` within the location `whole`, is a part of what was sent there. `record` is
+    /// that of `whole`.
     #[must_use]
     pub fn is_part_of(&self, (whole, record): (&FolderLocation, Option<&Self>), top: &str) -> bool {
         record.is_some_and(|record| record.has(top)) || self.options.part_of.contains(&whole.shown(""))
@@ -72,7 +75,8 @@ impl ReceivedFolder {
         }
     }
 
-    /// Whether the transfer with `receipt` to `whole` can replace or remove a file of this received folder, which lies at `top` there.
+    /// Whether the transfer with `receipt` to `whole` can replace or remove a file of this received folder, which lies at
+    /// `top` there.
     #[must_use]
     pub fn is_affected_by(&self, (whole, receipt): (&FolderLocation, &Receipt), top: &str) -> bool {
         receipt.attributes.as_ref().is_some_and(|attributes| attributes.removal() == Removal::Allowed)

@@ -1,4 +1,8 @@
 //! Plans the update of a received folder: compares a transfer with the record and with the disk, and changes nothing.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
+//! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
 use std::{
     cmp::Reverse,
@@ -235,9 +239,9 @@ pub(super) struct Planner<'a, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// Plans the update of the received folder at `location`, whose record is `earlier`, to the transfer with `receipt`. `unfetched` has
-    /// the files that a download has left out. Without it, every file that is right stays. `inner` has the received folders within
-    /// this one.
+    /// Plans the update of the received folder at `location`, whose record is `earlier`, to the transfer with `receipt`.
+    /// `unfetched` has the files that a download has left out. Without it, every file that is right stays. `inner` has
+    /// the received folders within this one.
     ///
     /// # Errors
     /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the transfer is not valid, `progress`

@@ -1,4 +1,8 @@
 //! Plans what happens to the files that an earlier transfer has sent, and this one lacks.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
+//! A path is *spared* if the sender has excluded or skipped it.
 
 use std::collections::BTreeMap;
 
@@ -150,7 +154,8 @@ impl<S: Store> Planner<'_, S> {
     }
 }
 
-/// Whether the sender has left out `path` of the received folder at `location`. `source` is the path of the sender's folder in the manifest.
+/// Whether the sender has left out `path` of the received folder at `location`. `source` is the path of the sender's
+/// folder in the manifest.
 pub(super) fn is_spared(
     location: &FolderLocation,
     (options, source): (&TransferOptions, &str),

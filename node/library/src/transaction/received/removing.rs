@@ -5,6 +5,9 @@
 //! removed there. A removal that waits or fails stays on record for the next transfer.
 //!
 //! The removals come first only if disk space is short, and then without those that a [switch](super::switches) pins.
+//!
+//! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
+//! The *record* lists what transfers have put into the folder.
 
 use super::{
     Entry, Library, TransactionError, Unfetched, Update, apply::Run, plan::Steps, survey::check_comparable, tree::below,

@@ -1,4 +1,6 @@
 //! A similarity heuristic: tells a new version of a folder from an unrelated one with the same name.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +23,8 @@ fn identifying_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
 }
 
 impl ReceivedFolder {
-    /// Whether `manifest`, which would lie at `location`, has the path or the content of at least half of the files that were last
-    /// sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
+    /// Whether `manifest`, which would lie at `location`, has the path or the content of at least half of the files that
+    /// were last sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
     #[must_use]
     pub fn is_similar(&self, location: &FolderLocation, manifest: &Manifest) -> bool {
         let last = self.entries.iter().filter(|(path, entry)| !entry.is_leftover && !is_bookkeeping(path));

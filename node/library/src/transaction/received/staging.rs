@@ -2,6 +2,8 @@
 //!
 //! The system decides both when a file is made, and a rename keeps them. So a folder of `new/` is made within its
 //! counterpart in the received folder, inherits from that, and is moved to `new/` while it is empty.
+//!
+//! A received folder is one that `banyan send` keeps up to date, and `new/` is where its downloads are staged.
 
 use super::{
     FolderLocation,

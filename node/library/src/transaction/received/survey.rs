@@ -1,4 +1,7 @@
 //! Change detection in a received folder. A file that stays is read only if neither its record nor its size tells its content.
+//!
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +25,7 @@ use crate::{
 /// Maximum number of files that are synced for one transfer. Each sync may cost a flush of the disk's cache.
 const SYNCS_MAX: usize = 256;
 
-/// What is known of the files in a received folder.
+/// The hashes that were computed during one transfer, so that no file is read twice.
 #[derive(Debug, Default)]
 pub struct HashCache {
     /// The hashes of the files that were read, by path in the store.
@@ -150,7 +153,7 @@ impl<S: Store> Inspector<'_, S> {
         }
     }
 
-    /// Whether the file `seen` has `rights`, or can be given them. Another user's copy is replaced if it lacks them.
+    /// Whether the file `seen` has `permissions`, or can be given them. Another user's copy is replaced if it lacks them.
     pub(super) fn can_have(&self, seen: &Status, permissions: Permissions) -> bool {
         seen.is_own
             || self.earlier.is_none_or(|received| !received.has_modes)
@@ -200,8 +203,8 @@ impl<S: Store> Inspector<'_, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// The files of the transfer with `receipt` that lie at `location` already. `earlier` is the record of the received folder there, and
-    /// `inner` has those within it.
+    /// The files of the transfer with `receipt` that lie at `location` already. `earlier` is the record of the received
+    /// folder there, and `inner` has those within it.
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.

@@ -1,4 +1,7 @@
 //! The tree of a transfer as its user sees it, made from its manifest, its link list and its attributes.
+//!
+//! The manifest lists the plain files, the link list the links, and the attributes the modes and dates. The *top* is the
+//! tree's root.
 
 use std::collections::BTreeMap;
 
@@ -190,7 +193,8 @@ impl Tree {
     }
 }
 
-/// The tree of the transfer with `receipt` at `location`. `None` if its link list is not valid, or its paths contradict each other.
+/// The tree of the transfer with `receipt` at `location`. `None` if its link list is not valid, or its paths contradict
+/// each other.
 pub(in crate::transaction) fn build(
     location: &FolderLocation,
     receipt: &Receipt,
