@@ -24,7 +24,7 @@ fn real_disk_keeps_the_contract() {
 
 #[cfg(unix)]
 #[test]
-fn glance_agrees_with_single_looks_and_follows_no_link() {
+fn status_batch_agrees_with_single_lookups_and_follows_no_link() {
     let dir = tempfile::tempdir().expect("temporary directory");
     for folder in ["p/a", "p/b"] {
         fs::create_dir_all(dir.path().join(folder)).expect("makes");

@@ -91,7 +91,7 @@ use super::{
     scan::find_version_file,
     store::{Store, StoreError},
     unpack::UnpackError,
-    version_file::VERSION_FILE,
+    version_file::{TitleError, VERSION_FILE},
 };
 use layout::{Area, Work};
 
@@ -150,6 +150,9 @@ pub enum TransactionError {
     /// The operation was cancelled, and nothing has changed.
     #[error("cancelled")]
     Cancelled,
+    /// The package's name or version is not valid.
+    #[error(transparent)]
+    VersionFile(#[from] TitleError),
     /// The bytes fail verification against the piece's size or hash.
     #[error(transparent)]
     Piece(#[from] PieceError),
@@ -237,7 +240,7 @@ impl<S: Store> Library<S> {
         if self.is_complete(name)? {
             return Ok(Some(name.to_owned()));
         }
-        if let Some(old) = self.old_folder_place(name)?
+        if let Some(old) = self.old_folder_place(Area::Get, name)?
             && self.is_complete(&old)?
         {
             return Ok(Some(old));
@@ -247,11 +250,12 @@ impl<S: Store> Library<S> {
     }
 
     /// The temporary location of the old folder during a replacement. `None` if nothing is being replaced.
-    fn old_folder_place(&self, name: &str) -> Result<Option<String>, TransactionError> {
-        let work = Work::new(Area::Get, name);
+    fn old_folder_place(&self, area: Area, name: &str) -> Result<Option<String>, TransactionError> {
+        let work = Work::new(area, name);
+        let target = if area == Area::Get { intent::Target::Package } else { intent::Target::Installed };
         let intent = intent::read(&self.store, &work.intent())?;
         // Once `new/` has moved into place, `old/` is being removed and must not be used.
-        let replaces = intent.is_some_and(|intent| intent.is_replacement_of(intent::Target::Package))
+        let replaces = intent.is_some_and(|intent| intent.is_replacement_of(target))
             && self.store.metadata(&work.fresh())?.is_some()
             && self.store.metadata(&work.old())?.is_some();
         Ok(replaces.then(|| work.old()))

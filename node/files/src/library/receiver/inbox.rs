@@ -12,9 +12,7 @@ use std::{
 };
 
 use banyan_library::{
-    ReceivedFolder,
-    attributes::Attributes,
-    data_ranges,
+    ReceivedFolder, data_ranges,
     manifest::FileEntry,
     old_name,
     path::{PART_BYTES_MAX, PackagePath},

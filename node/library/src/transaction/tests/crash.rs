@@ -116,7 +116,7 @@ impl World {
         let library = Library {
             store: disk.clone(),
             id: ID,
-            version_file: "version.ini".to_owned(),
+
             read_only: None,
             claims: Mutex::default(),
             audits: Mutex::default(),

@@ -6,7 +6,7 @@ use banyan_testkit::fresh_seeds;
 
 use super::*;
 use crate::{
-    scan::{self, Index},
+    scan::Index,
     store::{
         Kind, remove_tree,
         sim::{Fault, Keep, What},
