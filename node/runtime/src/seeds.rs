@@ -22,7 +22,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::core::{ControlRequest, Members, Request};
+use super::core::{Call, Core, Members};
 
 /// Maximum number of addresses resolved from one name, and of seeds remembered.
 const SEEDS_MAX: usize = 1024;
@@ -112,7 +112,7 @@ impl Rounds {
 }
 
 /// Runs until the core drops the sender of `bootstraps`.
-pub(super) async fn run(mut bootstraps: watch::Receiver<Vec<Multiaddr>>, host: Host, core: mpsc::WeakSender<Request>) {
+pub(super) async fn run(mut bootstraps: watch::Receiver<Vec<Multiaddr>>, host: Host, core: mpsc::WeakSender<Call>) {
     let (mut rounds, mut pause) = (Rounds::new(), FIRST_PAUSE);
     loop {
         // Add jitter, so that nodes that started together do not probe together.
@@ -133,7 +133,7 @@ async fn round(
     rounds: &mut Rounds,
     mut bootstraps: Vec<Multiaddr>,
     host: &Host,
-    core: &mpsc::WeakSender<Request>,
+    core: &mpsc::WeakSender<Call>,
 ) -> Option<Duration> {
     // Skip addresses with a peer id. Each names one specific peer, which the mesh dials anyway.
     bootstraps.retain(|address| !matches!(address.iter().last(), Some(Protocol::P2p(_))));
@@ -141,9 +141,9 @@ async fn round(
         return Some(SEED_TTL);
     }
     let resolved = join_all(bootstraps.into_iter().map(|address| host::resolve_all(address, SEEDS_MAX))).await;
-    let members = ask(core, ControlRequest::Members).await?;
+    let members = call(core, |core| core.members()).await?;
     if resolved.iter().flatten().any(|address| members.addresses.contains(&address.to_string())) {
-        ask(core, ControlRequest::BootstrapReached).await?;
+        call(core, |core| core.on_bootstrap_reached()).await?;
     }
     let chosen = rounds.choose(Instant::now(), resolved.concat(), &members);
     let asked = chosen.into_iter().zip(0..).map(async |(seed, place)| {
@@ -153,15 +153,15 @@ async fn round(
     let (mut asked, mut answers) = (asked.collect::<FuturesUnordered<_>>(), Vec::new());
     while let Some((found, seed)) = asked.next().await {
         if found.is_ok() {
-            ask(core, ControlRequest::BootstrapReached).await?;
+            call(core, |core| core.on_bootstrap_reached()).await?;
         }
         answers.push(match found {
             Ok(peer) if !members.peers.contains(&peer) => {
                 // Check again: gossip may have made the peer a member meanwhile.
-                if !ask(core, ControlRequest::Members).await?.peers.contains(&peer) {
+                if !call(core, |core| core.members()).await?.peers.contains(&peer) {
                     logging::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
                     // If the join fails, the next round finds this node again.
-                    let _ = ask(core, |reply| ControlRequest::Join(vec![seed], reply)).await?;
+                    let _ = ask(core, |core, reply| core.join(vec![seed], reply)).await?;
                 }
                 return Some(rounds.finish(&[Answer::Stranger], &members));
             }
@@ -172,12 +172,17 @@ async fn round(
     Some(rounds.finish(&answers, &members))
 }
 
-async fn ask<T>(
-    core: &mpsc::WeakSender<Request>,
-    request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest,
+/// As [`CoreQueue::call`](super::core::CoreQueue::call). This task must not keep a node running whose handles are all dropped.
+async fn call<T: Send + 'static>(core: &mpsc::WeakSender<Call>, call: fn(&mut Core) -> T) -> Option<T> {
+    ask(core, move |core, reply| drop(reply.send(call(core)))).await
+}
+
+async fn ask<T: Send + 'static>(
+    core: &mpsc::WeakSender<Call>,
+    call: impl FnOnce(&mut Core, oneshot::Sender<T>) + Send + 'static,
 ) -> Option<T> {
     let (reply, answer) = oneshot::channel();
-    core.upgrade()?.send(Request::Control(request(reply))).await.ok()?;
+    core.upgrade()?.send(Box::new(|core| call(core, reply))).await.ok()?;
     answer.await.ok()
 }
 

@@ -8,21 +8,9 @@ use tokio::sync::oneshot;
 
 use super::Core;
 
-/// The subject of a status query, which the census collects information about.
-#[derive(Debug)]
-pub(crate) enum Subject {
-    Query(Query),
-    /// The name of a track or a peer, as the user passed it to `why`.
-    Name(String),
-}
-
 impl Core {
-    /// Starts a census about `subject`, and signals `reply` when the census is complete.
-    pub(super) fn take_census(&mut self, subject: Subject, reply: oneshot::Sender<()>) {
-        let query = match subject {
-            Subject::Query(query) => Some(query),
-            Subject::Name(text) => self.query_of(&text),
-        };
+    /// Starts a census for `query`, if there is one, and signals `reply` when the census is complete.
+    pub(crate) fn take_census(&mut self, query: Option<Query>, reply: oneshot::Sender<()>) {
         match query {
             Some(query) => {
                 self.mesh.take_census(Instant::now(), &query);
@@ -32,7 +20,8 @@ impl Core {
         }
     }
 
-    fn query_of(&self, text: &str) -> Option<Query> {
+    /// The query about the track or peer that a user has named, as for `why`.
+    pub(crate) fn query_of(&self, text: &str) -> Option<Query> {
         let track = |name: &str| name.parse().ok().map(Query::Track);
         let peer = |name: &str| select::peer(&self.mesh, name).ok().map(Query::Peer);
         match text.split_once(':') {

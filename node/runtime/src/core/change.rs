@@ -13,50 +13,13 @@ use banyan_gossip::{
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX, TAGS_MAX},
     table::Status,
 };
-use banyan_proto::{admission::Fingerprint, views::keys::OtherKey};
+use banyan_topics::Tags;
 use banyan_transport::host::Multiaddr;
 use banyan_tree::Rules;
 use tokio::sync::oneshot;
 
-use super::{Core, events::event_id, forgetting::Member, links::DialFor};
+use super::{Core, events::event_id, links::DialFor};
 use crate::types::NodeError;
-
-/// A change that a user of the node asks for.
-#[derive(Debug)]
-pub(crate) enum ControlRequest {
-    /// Set the number of slots.
-    Capacity(u16, oneshot::Sender<()>),
-    /// Set and remove tags. The answer is the new set of tags.
-    Tags {
-        set: BTreeMap<String, String>,
-        unset: Vec<String>,
-        reply: oneshot::Sender<Result<BTreeMap<String, String>, NodeError>>,
-    },
-    /// Replace all tags.
-    AllTags(BTreeMap<String, String>, oneshot::Sender<Result<(), NodeError>>),
-    /// Set the site's name; with `None`, the subnet determines the site.
-    Site(Option<String>, oneshot::Sender<()>),
-    /// Replace the access rules.
-    Rules(Rules, oneshot::Sender<()>),
-    /// Broadcast a user event. The answer is the event's id.
-    Tell { name: String, payload: String, reply: oneshot::Sender<Result<String, UserEventError>> },
-    /// Replace the bootstrap addresses from an invitation. `has_moved` means that the node has left its former mesh.
-    Invited { addresses: Vec<Multiaddr>, has_moved: bool, reply: oneshot::Sender<()> },
-    /// Dial the addresses of one node once. The answer is the peer found there.
-    Join(Vec<Multiaddr>, oneshot::Sender<Result<PeerId, NodeError>>),
-    /// Replace the bootstrap addresses that the user gave. The addresses from an invitation are kept.
-    Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
-    /// Record that a bootstrap address leads to a member.
-    BootstrapReached(oneshot::Sender<()>),
-    /// List the nodes of the mesh and their addresses.
-    Members(oneshot::Sender<Members>),
-    /// List the keys that members accept, other than this node's active key. The argument is this node's keys, active key first.
-    OtherKeys(Vec<Fingerprint>, oneshot::Sender<Vec<OtherKey>>),
-    /// List all nodes that this one has heard of.
-    KnownMembers(oneshot::Sender<BTreeMap<PeerId, Member>>),
-    /// Tell the mesh that these peers, each with its label, are gone for good.
-    Forget(Vec<(PeerId, Option<String>)>, oneshot::Sender<()>),
-}
 
 /// The mesh as this node knows it: itself, and the members that have not left.
 #[derive(Debug, Default)]
@@ -67,95 +30,82 @@ pub(crate) struct Members {
 }
 
 impl Core {
-    pub(super) fn on_control_request(&mut self, request: ControlRequest) {
-        let now = Instant::now();
-        match request {
-            ControlRequest::Capacity(slots, reply) => {
-                self.mesh.set_capacity(now, slots);
-                let _ = reply.send(());
-            }
-            ControlRequest::Tags { set, unset, reply } => {
-                let mut tags = self.mesh.config().tags.clone();
-                tags.retain(|key, _| !unset.contains(key));
-                tags.extend(set);
-                let _ = reply.send(self.set_tags(now, tags.clone()).map(|()| tags));
-            }
-            ControlRequest::AllTags(tags, reply) => {
-                let _ = reply.send(self.set_tags(now, tags));
-            }
-            ControlRequest::Site(name, reply) => {
-                self.site.name = name;
-                self.declare_site(now);
-                let _ = reply.send(());
-            }
-            ControlRequest::Rules(rules, reply) => {
-                let rules = Arc::new(rules);
-                self.subsystems.set_rules(&rules);
-                self.mesh.set_rules(now, rules);
-                let _ = reply.send(());
-            }
-            ControlRequest::Tell { name, payload, reply } => {
-                let _ = reply.send(self.mesh.tell(now, name, payload).map(|event| event_id(&event.id)));
-            }
-            ControlRequest::Invited { addresses, has_moved, reply } => {
-                if has_moved {
-                    // Connections have 5 s to prove a new key. Meanwhile, this node would relay between the two meshes.
-                    for peer in self.links.keys() {
-                        self.host.disconnect(*peer);
-                    }
-                }
-                self.replace_bootstraps(now, self.bootstraps_named.., addresses);
-                let _ = reply.send(());
-            }
-            ControlRequest::Join(addresses, reply) => {
-                let dial = self.register_dial(DialFor::Join);
-                self.joining.retain(|_, waiting| !waiting.is_closed());
-                self.joining.insert(dial, reply);
-                self.try_dial(dial, None, addresses);
-            }
-            ControlRequest::BootstrapReached(reply) => {
-                self.on_bootstrap_reached();
-                let _ = reply.send(());
-            }
-            ControlRequest::Members(reply) => {
-                // Dead peers count as members, so that the caller does not dial them. The mesh already redials them, and
-                // if an overload caused their loss, more dials would worsen it.
-                let rows =
-                    || self.mesh.table().iter().filter(|(status, _)| *status != Status::Left).map(|(_, row)| row);
-                let peers =
-                    rows().map(|row| row.peer).chain(self.links.keys().copied()).chain([self.mesh.me()]).collect();
-                let held = rows().filter(|row| !self.successors.has_replaced(&row.peer));
-                let addresses = held.flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
-                let _ = reply.send(Members { peers, addresses });
-            }
-            ControlRequest::OtherKeys(own, reply) => {
-                self.note_keys(&own);
-                let _ = reply.send(self.other_keys(own.first().copied()));
-            }
-            ControlRequest::KnownMembers(reply) => drop(reply.send(self.known_members())),
-            ControlRequest::Forget(peers, reply) => {
-                self.forget(peers, false);
-                self.judge_named_subscribers(now, true);
-                let _ = reply.send(());
-            }
-            ControlRequest::Bootstraps(addresses, reply) => {
-                let named = std::mem::replace(&mut self.bootstraps_named, addresses.len());
-                self.replace_bootstraps(now, ..named, addresses);
-                let _ = reply.send(());
-            }
-        }
+    pub(crate) fn set_capacity(&mut self, slots: u16) {
+        self.mesh.set_capacity(Instant::now(), slots);
     }
 
-    fn replace_bootstraps(&mut self, now: Instant, range: impl RangeBounds<usize>, addresses: Vec<Multiaddr>) {
+    /// Sets and removes tags. Returns the new set of tags.
+    pub(crate) fn change_tags(&mut self, set: Tags, unset: &[String]) -> Result<Tags, NodeError> {
+        let mut tags = self.mesh.config().tags.clone();
+        tags.retain(|key, _| !unset.contains(key));
+        tags.extend(set);
+        self.set_tags(tags.clone())?;
+        Ok(tags)
+    }
+
+    /// Sets the site's name; with `None`, the subnet determines the site.
+    pub(crate) fn set_site(&mut self, name: Option<String>) {
+        self.site.name = name;
+        self.declare_site(Instant::now());
+    }
+
+    pub(crate) fn set_rules(&mut self, rules: Rules) {
+        let rules = Arc::new(rules);
+        self.subsystems.set_rules(&rules);
+        self.mesh.set_rules(Instant::now(), rules);
+    }
+
+    /// Broadcasts a user event, and returns its id.
+    pub(crate) fn tell(&mut self, name: String, payload: String) -> Result<String, UserEventError> {
+        self.mesh.tell(Instant::now(), name, payload).map(|event| event_id(&event.id))
+    }
+
+    /// Replaces the bootstrap addresses from an invitation. `has_moved` means that the node has left its former mesh.
+    pub(crate) fn on_invited(&mut self, addresses: Vec<Multiaddr>, has_moved: bool) {
+        if has_moved {
+            // Connections have 5 s to prove a new key. Meanwhile, this node would relay between the two meshes.
+            for peer in self.links.keys() {
+                self.host.disconnect(*peer);
+            }
+        }
+        self.replace_bootstraps(self.bootstraps_named.., addresses);
+    }
+
+    /// Dials the addresses of one node once, and replies with the peer found there.
+    pub(crate) fn join(&mut self, addresses: Vec<Multiaddr>, reply: oneshot::Sender<Result<PeerId, NodeError>>) {
+        let dial = self.register_dial(DialFor::Join);
+        self.joining.retain(|_, waiting| !waiting.is_closed());
+        self.joining.insert(dial, reply);
+        self.try_dial(dial, None, addresses);
+    }
+
+    pub(crate) fn members(&self) -> Members {
+        // Dead peers count as members, so that the caller does not dial them. The mesh already redials them, and
+        // if an overload caused their loss, more dials would worsen it.
+        let rows = || self.mesh.table().iter().filter(|(status, _)| *status != Status::Left).map(|(_, row)| row);
+        let peers = rows().map(|row| row.peer).chain(self.links.keys().copied()).chain([self.mesh.me()]).collect();
+        let held = rows().filter(|row| !self.successors.has_replaced(&row.peer));
+        let addresses = held.flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
+        Members { peers, addresses }
+    }
+
+    /// Replaces the bootstrap addresses that the user gave. The addresses from an invitation are kept.
+    pub(crate) fn set_bootstraps(&mut self, addresses: Vec<Multiaddr>) {
+        let named = std::mem::replace(&mut self.bootstraps_named, addresses.len());
+        self.replace_bootstraps(..named, addresses);
+    }
+
+    fn replace_bootstraps(&mut self, range: impl RangeBounds<usize>, addresses: Vec<Multiaddr>) {
         self.dials.retain(|_, purpose| !matches!(purpose, DialFor::Bootstrap(_)));
         self.bootstraps.send_modify(|all| drop(all.splice(range, addresses)));
         self.evidence.has_reached_bootstrap = false;
         self.evidence.bootstrap_failure = None;
-        self.mesh.set_bootstraps(now, self.bootstraps.borrow().len());
+        self.mesh.set_bootstraps(Instant::now(), self.bootstraps.borrow().len());
     }
 
-    fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
+    pub(crate) fn set_tags(&mut self, tags: Tags) -> Result<(), NodeError> {
         check_tags(&tags)?;
+        let now = Instant::now();
         self.mesh.set_tags(now, tags);
         self.subsystems_tags_changed(now);
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     mesh::{
         inspect,
@@ -10,7 +10,7 @@ use banyan_proto::{
         why,
     },
     views::{
-        Peers, Unreachable,
+        OffloadView, Peers, TreeView, Unreachable,
         peers::PeerName,
         why::{PeerDetail, Why},
     },
@@ -35,32 +35,41 @@ pub(crate) struct Facts {
 }
 
 impl Core {
-    pub(super) fn why(&self, what: &str) -> Result<Why, NodeError> {
+    pub(crate) fn why(&self, what: &str) -> Result<Why, NodeError> {
         let mut why = why::why(&self.mesh, Instant::now(), what).map_err(|error| match error {
             NoUniqueMatch::Unknown => NodeError::UnknownName(what.to_owned()),
             error => peer_lookup_error(what, error),
         })?;
-        if let Why::Peer(peer) = &mut why {
-            self.add_events(peer);
-            self.add_cause(peer);
-        }
         match &mut why {
-            Why::Peer(peer) => self.explain_circuits_of_peer(peer),
+            Why::Peer(peer) => self.complete_detail(peer),
             Why::Track(track) => self.explain_circuits_of_track(track),
         }
         Ok(why)
     }
 
-    pub(super) fn peer_detail(&self, text: &str) -> Result<PeerDetail, NodeError> {
+    pub(crate) fn peer_detail(&self, text: &str) -> Result<PeerDetail, NodeError> {
         let detail = select::peer(&self.mesh, text).and_then(|peer| why::detail(&self.mesh, Instant::now(), &peer));
         let mut detail = detail.map_err(|error| peer_lookup_error(text, error))?;
-        self.add_events(&mut detail);
-        self.add_cause(&mut detail);
-        self.explain_circuits_of_peer(&mut detail);
+        self.complete_detail(&mut detail);
         Ok(detail)
     }
 
-    pub(super) fn peers(&self) -> Peers {
+    /// Asks peers about a track that no row lists and that this node does not follow. Shortly afterwards, the views show the
+    /// track for a limited time.
+    pub(crate) fn look_for(&mut self, track: TrackName) {
+        self.mesh.look_for(Instant::now(), track);
+    }
+
+    pub(crate) fn tree_view(&mut self, track: TrackName) -> Result<TreeView, NodeError> {
+        self.look_for(track.clone());
+        inspect::tree(&self.mesh, &track).ok_or(NodeError::UnknownTrack(track))
+    }
+
+    pub(crate) fn offload_view(&self, track: TrackName) -> Result<OffloadView, NodeError> {
+        inspect::offload(&self.mesh, &track).ok_or(NodeError::UnknownTrack(track))
+    }
+
+    pub(crate) fn peers(&self) -> Peers {
         Peers { unreachable: self.unreachable(), ..inspect::peers(&self.mesh) }
     }
 
@@ -80,16 +89,18 @@ impl Core {
         self.unreached.peers(now, |peer| table.live(peer).is_some()).map(view).collect()
     }
 
-    /// If `peer` has no link, adds the error of the last dial to its details.
-    fn add_cause(&self, peer: &mut PeerDetail) {
+    /// Adds to a peer's details its recent events, the error of the last dial if it has no link, and its circuits.
+    fn complete_detail(&self, peer: &mut PeerDetail) {
+        peer.events = self.events.last(EVENTS_SHOWN, |event| event.mentions(&peer.peer_id));
         if let Some(no_link) = &mut peer.no_link {
             let failing = peer.peer_id.parse().ok().and_then(|peer| self.unreached.get(&peer));
             no_link.cause = failing.map(|failing| failing.reason.clone());
         }
+        self.explain_circuits_of_peer(peer);
     }
 
     /// Collects the facts for a checkup.
-    pub(super) fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> Facts {
         let (local, remote): (Vec<_>, Vec<_>) = self.links.iter().partition(|(_, link)| link.is_local);
         Facts {
             readiness: self.readiness(),
@@ -97,10 +108,6 @@ impl Core {
             remote: remote.len(),
             unreachable: self.unreachable(),
         }
-    }
-
-    fn add_events(&self, peer: &mut PeerDetail) {
-        peer.events = self.events.last(EVENTS_SHOWN, |event| event.mentions(&peer.peer_id));
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) enum MemberState {
 
 impl Core {
     /// All nodes that the core task has heard of, itself included.
-    pub(super) fn known_members(&self) -> BTreeMap<PeerId, Member> {
+    pub(crate) fn known_members(&self) -> BTreeMap<PeerId, Member> {
         let mut members = BTreeMap::new();
         let mut add = |peer: PeerId, label: Option<&str>, state| {
             let member = members.entry(peer).or_insert(Member { label: None, state });
@@ -66,8 +66,14 @@ impl Core {
         members
     }
 
+    /// As [`Core::forget`], at a user's request.
+    pub(crate) fn forget_peers(&mut self, peers: Vec<(PeerId, Option<String>)>) {
+        self.forget(peers, false);
+        self.judge_named_subscribers(Instant::now(), true);
+    }
+
     /// Tells the mesh that `peers`, each with its label, are gone for good.
-    pub(super) fn forget(&mut self, peers: Vec<(PeerId, Option<String>)>, is_timed_out: bool) {
+    fn forget(&mut self, peers: Vec<(PeerId, Option<String>)>, is_timed_out: bool) {
         let version = self.mesh.forgotten().next_version(now_ms());
         let mut verdicts = Vec::new();
         for (peer, label) in peers {

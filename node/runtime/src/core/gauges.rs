@@ -35,7 +35,7 @@ pub struct TrackFigures {
 }
 
 impl Core {
-    pub(super) fn figures(&mut self) -> Figures {
+    pub(crate) fn figures(&mut self) -> Figures {
         let count = |wanted: PeerStatus| {
             let others = self.mesh.table().iter().filter(|(_, row)| row.peer != self.mesh.me());
             others.filter(|(state, row)| self.mesh.membership(&row.peer, *state) == wanted).count()

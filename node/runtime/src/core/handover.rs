@@ -10,7 +10,7 @@ use banyan_proto::mesh::{Goal, HandoverState};
 use banyan_system::{logging, text::some_of};
 use tokio::time::sleep;
 
-use super::{Core, FromTask};
+use super::Core;
 use crate::{
     delivery::collection::{Wait, Watch},
     types::NodeError,
@@ -47,11 +47,11 @@ impl Core {
             while ledger.is_wanted(Instant::now()) && begun.elapsed() < HANDOVER.patience {
                 sleep(RECEIPT_POLL).await;
             }
-            let _ = tasks.send(FromTask::HandedOver).await;
+            tasks.post(|core| core.on_delivered()).await;
         });
     }
 
-    pub(super) fn on_delivered(&mut self) {
+    fn on_delivered(&mut self) {
         self.awaits_only_heirs = true;
         self.leave_if_handed_over();
     }

@@ -101,7 +101,7 @@ impl Core {
     }
 
     /// Starts one round of collecting receipts. In a large mesh, a round with `skip_if_large` uses only the peer table.
-    pub(super) fn collection(&mut self, round: Round) {
+    pub(crate) fn collection(&mut self, round: Round) {
         let now = Instant::now();
         // The publisher may exit as soon as it has the answer, so its end must not wait for the next tick.
         for watch in &round.watches {

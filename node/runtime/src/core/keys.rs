@@ -16,14 +16,15 @@ impl Core {
         self.roster.note_keys(self.mesh.table());
     }
 
-    /// The keys other than `in_use` that other members accept.
-    pub(super) fn other_keys(&self, in_use: Option<Fingerprint>) -> Vec<OtherKey> {
+    /// The keys that other members accept, apart from this node's active key, which is the first of `own`.
+    pub(crate) fn other_keys(&mut self, own: &[Fingerprint]) -> Vec<OtherKey> {
+        self.note_keys(own);
         let mut keys = BTreeMap::new();
         for (peer, member) in self.known_members() {
             if peer == self.mesh.me() || member.state == MemberState::Forgotten {
                 continue;
             }
-            for key in self.roster.keys_of(&peer).filter(|key| Some(*key) != in_use) {
+            for key in self.roster.keys_of(&peer).filter(|key| Some(key) != own.first()) {
                 let new = || OtherKey { key: key.to_string(), online: Vec::new(), offline: Vec::new() };
                 let other = keys.entry(key).or_insert_with(new);
                 let names = if member.state == MemberState::Live { &mut other.online } else { &mut other.offline };

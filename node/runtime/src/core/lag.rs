@@ -14,7 +14,7 @@ use banyan_proto::{
 use tokio::sync::oneshot;
 
 use super::{Core, inquiries::Purpose};
-use crate::{store::Store, types::NodeError};
+use crate::types::NodeError;
 
 /// How long a result is cached, per live peer, so that open web pages do not flood a large mesh.
 const REUSE_PER_PEER: Duration = Duration::from_millis(10);
@@ -25,23 +25,6 @@ const RESULTS_MAX: usize = 16;
 const OWN_INTERVAL: Duration = Duration::from_millis(250);
 
 type Reply = oneshot::Sender<Result<Lag, NodeError>>;
-
-/// A user's request about lag.
-#[derive(Debug)]
-pub(crate) enum LagRequest {
-    /// Asks the mesh for the lag of a track's members.
-    Members(TrackName, Reply),
-    /// Returns the members that were last found to hold up this node's publication, without querying the mesh.
-    Holders(TrackName, Reply),
-    /// Pauses a stored publication that has `objects` objects, and replies with what its named subscribers still lack.
-    Pause { track: TrackName, epoch: u64, objects: u64, reply: Reply },
-    /// The id below which all named subscribers are known to have a publication.
-    Confirmed { track: TrackName, epoch: u64, reply: oneshot::Sender<Option<u64>> },
-    /// Connects the publisher's store to its publication.
-    Store { track: TrackName, epoch: u64, reply: oneshot::Sender<Result<Store, NodeError>> },
-    /// The tracks that this node is publishing to others.
-    Publications(oneshot::Sender<Vec<TrackName>>),
-}
 
 /// The inquiries for lag that are queued, under way, or recent.
 #[derive(Debug, Default)]
@@ -82,27 +65,8 @@ impl LagInquiries {
 }
 
 impl Core {
-    pub(super) fn on_lag_request(&mut self, request: LagRequest) {
-        match request {
-            LagRequest::Members(track, reply) => self.ask_for_members(track, reply),
-            LagRequest::Holders(track, reply) => {
-                drop(reply.send(self.known_holders(&track).ok_or(NodeError::UnknownTrack(track))));
-            }
-            LagRequest::Pause { track, epoch, objects, reply } => {
-                drop(reply.send(self.pause_stored(&track, epoch, objects).ok_or(NodeError::UnknownTrack(track))));
-            }
-            LagRequest::Confirmed { track, epoch, reply } => {
-                let _ = reply.send(self.followers.confirmed(&track, epoch));
-            }
-            LagRequest::Store { track, epoch, reply } => {
-                let line = self.line_of(&track).filter(|line| line.epoch == epoch && line.lock().has_store());
-                drop(reply.send(line.map(Store::attach).ok_or(NodeError::UnknownTrack(track))));
-            }
-            LagRequest::Publications(reply) => drop(reply.send(self.running_publications())),
-        }
-    }
-
-    fn ask_for_members(&mut self, track: TrackName, reply: Reply) {
+    /// Asks the mesh for the lag of a track's members, unless a recent result is cached.
+    pub(crate) fn ask_for_members(&mut self, track: TrackName, reply: Reply) {
         let now = Instant::now();
         let Some(tree) = inspect::tree(&self.mesh, &track) else {
             return drop(reply.send(Err(NodeError::UnknownTrack(track))));

@@ -13,7 +13,7 @@ use banyan_proto::{
 use banyan_system::{activity::Activity, logging};
 use banyan_transport::host::{self, ConnectionId, DialFailure, HostEvent, Multiaddr, Stream};
 
-use super::{Core, FromTask, circuits::Forwarding, spares::SPARES_SERVED_MAX};
+use super::{Core, circuits::Forwarding, spares::SPARES_SERVED_MAX};
 use crate::{
     control::{self, FromLink, Hello, Outbox},
     data,
@@ -56,7 +56,7 @@ impl LinkHandle {
 
 /// A connection that has completed the greeting.
 #[derive(Debug)]
-pub(crate) struct Setup {
+struct Setup {
     peer: PeerId,
     connection: ConnectionId,
     stream: Stream,
@@ -251,33 +251,23 @@ impl Core {
         let forgotten = self.mesh.forgotten().digest();
         let own = Hello { incarnation: self.mesh.incarnation(), observed, replaced, forgotten, ..hello };
         banyan_system::spawn(async move {
-            let event = match control::greet(&mut stream, &own).await {
+            match control::greet(&mut stream, &own).await {
                 Ok(hello) => {
                     let is_local = host::is_this_machine(&address);
                     let outer = hello.observed.as_ref().and_then(|seen| seen.parse().ok());
                     let outer = outer.filter(|seen| !host::is_this_machine(seen));
-                    FromTask::Greeted(Box::new(Setup {
-                        peer,
-                        connection,
-                        stream,
-                        dialer,
-                        dial,
-                        address,
-                        hello,
-                        is_local,
-                        outer,
-                    }))
+                    let setup = Setup { peer, connection, stream, dialer, dial, address, hello, is_local, outer };
+                    tasks.post(|core| core.on_greeted(setup)).await;
                 }
                 Err(error) => {
                     host.close_link(connection);
-                    FromTask::NotGreeted { dial, error }
+                    tasks.post(move |core| core.on_not_greeted(dial, &error)).await;
                 }
-            };
-            let _ = tasks.send(event).await;
+            }
         });
     }
 
-    pub(super) fn on_not_greeted(&mut self, dial: Option<u64>, error: &control::GreetError) {
+    fn on_not_greeted(&mut self, dial: Option<u64>, error: &control::GreetError) {
         self.mismatches.not_greeted(Instant::now(), error);
         if let Some(dial) = dial {
             self.on_dial_failed(dial, &DialFailure::Handshake(error.to_string()));
@@ -285,7 +275,7 @@ impl Core {
     }
 
     /// Makes a connection that has completed the greeting the link to its peer, unless the existing link takes precedence.
-    pub(super) fn on_greeted(&mut self, setup: Setup) {
+    fn on_greeted(&mut self, setup: Setup) {
         let Setup { peer, connection, stream, dialer, dial, address, hello, is_local, outer } = setup;
         self.mismatches.greeted(Instant::now(), peer, hello.instance);
         if hello.replaced == Some(self.hello.instance) {
@@ -439,7 +429,7 @@ impl Core {
             let opening = data::read_opening(&mut stream, patient).await;
             drop(pending_openings);
             match opening {
-                Ok(opening) => drop(tasks.send(FromTask::ChildOpening { peer, stream, opening }).await),
+                Ok(opening) => tasks.post(move |core| core.on_child_opening(peer, stream, opening)).await,
                 Err(error) => logging::debug!(%peer, %error, "refused a data stream"),
             }
         });

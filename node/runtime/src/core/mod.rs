@@ -6,6 +6,7 @@
 //! not fit, the link is closed.
 
 mod addresses;
+mod calls;
 mod census;
 mod change;
 mod circuits;
@@ -45,164 +46,58 @@ use std::{
 
 use banyan_gossip::{Keys, PeerId, TrackName};
 use banyan_proto::{
-    admission::Fingerprint,
-    history::Fetch,
-    mesh::{self, Mesh, Query, inspect, message::Probed, repairs::RepairLog},
+    mesh::{self, Mesh, Query, inspect, repairs::RepairLog},
     relay::{
-        Opening, TrackConfig,
+        TrackConfig,
         memory::{RINGS_BYTES_MAX, Shares},
-        pull::Begin,
     },
-    views::{
-        Event, OffloadView, Peers, Status, Tracks, TreeView,
-        repairs::Repairs,
-        sites::Sites,
-        why::{PeerDetail, Why},
-    },
+    views::{Event, Status},
 };
 use banyan_system::{logging, now_ms, pace::SharedPace, problems::Problems};
-use banyan_transport::host::{Host, HostEvent, Multiaddr, Stranger, Stream};
+use banyan_transport::host::{Host, HostEvent, Multiaddr};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    task,
     time::sleep_until,
 };
 
 use super::{
-    control::{FromLink, GreetError, Hello},
-    delivery::{
-        collection::{ReceiptCollector, Round},
-        ledger::Ledger,
-    },
+    control::{FromLink, Hello},
+    delivery::{collection::ReceiptCollector, ledger::Ledger},
     event_log::EventLog,
-    follower::{FollowFrom, Follower},
     meters::Meters,
-    publisher::Publisher,
-    resumable::Publishing,
     state::{data_dir::DataDir, members, publications::Publications, saver::Saver, uplinks::Uplinks},
-    subscriber::Subscriber,
-    types::{NodeError, Start},
+    types::NodeError,
 };
 use addresses::OwnAddresses;
-pub(crate) use census::Subject;
+pub(crate) use calls::{Call, CoreQueue};
+pub(crate) use change::Members;
 pub use change::check_tags;
-pub(crate) use change::{ControlRequest, Members};
-use circuits::{CircuitEvent, Circuits};
-use diagnostics::Facts;
+use circuits::Circuits;
 pub(crate) use forgetting::MemberState;
-use gauges::Figures;
 pub(crate) use heartbeat::Heartbeat;
 use holds::Holds;
-pub(crate) use lag::LagRequest;
-use links::{LinkHandle, Setup};
+use links::LinkHandle;
 use mismatches::Mismatches;
 pub(crate) use probes::Answer;
-use probes::{Probes, Reply};
-use readiness::{Readiness, TrackReadiness};
+use probes::Probes;
 use roster::Roster;
 pub(crate) use saving::BookKeeper;
 use sites::OwnSite;
 pub use sites::check_site;
 use spares::Spares;
-pub(crate) use subsystems::{SessionInput, SubsystemInput, SubsystemQueues, Subsystems};
+pub(crate) use subsystems::{SubsystemQueues, Subsystems};
 use successors::Successors;
 pub(super) use tracks::REPUBLISH_WAIT_MAX;
 use tracks::{LocalTrack, Publication, Retained};
 use unreached::Unreached;
 use user_events::UserEvents;
 
-/// A request from a user of the node.
-#[derive(Debug)]
-pub(crate) enum Request {
-    Publish(TrackName, Publishing, oneshot::Sender<Result<Publisher, NodeError>>),
-    /// Asks whether a track may be published now. There are two conditions: this node's previous publication has reached
-    /// its subscribers, and no peer seems to publish the track. The news that a peer's publication has ended may come later
-    /// than the next publisher, so a request waits for it before it is refused.
-    MayPublish(TrackName, oneshot::Sender<bool>),
-    Subscribe(TrackName, Start, oneshot::Sender<Result<Subscriber, NodeError>>),
-    Follow(TrackName, FollowFrom, oneshot::Sender<Result<Follower, NodeError>>),
-    /// Asks for the names of the tracks that are published below a prefix, now and later.
-    WatchPrefix(TrackName, oneshot::Sender<Option<mpsc::Receiver<TrackName>>>),
-    /// Asks for the limits of this node's rings.
-    TrackConfig(oneshot::Sender<TrackConfig>),
-    Readiness(oneshot::Sender<Readiness>),
-    TrackReadiness(oneshot::Sender<Vec<TrackReadiness>>),
-    Peers(oneshot::Sender<Peers>),
-    PeerList(oneshot::Sender<Peers>),
-    Tracks(oneshot::Sender<Tracks>),
-    /// Filters these tracks to those that the access rules let this node subscribe to.
-    Subscribable(Vec<String>, oneshot::Sender<Vec<String>>),
-    /// Asks peers about a track that no row lists.
-    LookFor(TrackName),
-    /// Asks the mesh for receipts.
-    Collection(Round),
-    /// Starts a census about the subject. The reply is sent when the census is complete.
-    Census(Subject, oneshot::Sender<()>),
-    Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
-    Offload(TrackName, oneshot::Sender<Result<OffloadView, NodeError>>),
-    Lag(LagRequest),
-    Repairs(oneshot::Sender<Repairs>),
-    /// The sites of the mesh, or of one track.
-    Sites(Option<TrackName>, oneshot::Sender<Sites>),
-    /// `(peer name, dial back, reply)`: pings the peer. With `dial back`, also asks the peer to dial this node.
-    Ping(String, bool, Reply),
-    Facts(oneshot::Sender<Facts>),
-    /// Reviews the problems of the mesh and the tracks, given the nodes that have failed admission and this node's keys.
-    Review(Vec<Stranger>, Vec<Fingerprint>, oneshot::Sender<()>),
-    Why(String, oneshot::Sender<Result<Why, NodeError>>),
-    PeerDetail(String, oneshot::Sender<Result<PeerDetail, NodeError>>),
-    /// A request for the current values of the gauges in the metrics.
-    Figures(oneshot::Sender<Figures>),
-    /// A change to the running node.
-    Control(ControlRequest),
-    /// A request for one of the subsystems.
-    Subsystem(Box<SubsystemInput>),
-    Shutdown(oneshot::Sender<()>),
-}
-
-/// A report from one of the node's other tasks.
-#[derive(Debug)]
-pub(crate) enum FromTask {
-    /// A connection has completed the greeting.
-    Greeted(Box<Setup>),
-    /// A greeting failed.
-    NotGreeted { dial: Option<u64>, error: GreetError },
-    /// A step in the life of a circuit has ended.
-    Circuit(Box<CircuitEvent>),
-    /// A child has sent the opening message of a data stream.
-    ChildOpening { peer: PeerId, stream: Stream, opening: Opening },
-    /// The task that sends a track to a child has ended.
-    FeedEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
-    /// A spare data stream was opened; `stream` is `None` if that failed.
-    SpareOpened { peer: PeerId, stream: Option<Stream> },
-    /// A parent has accepted a pull and begun to send the track.
-    PullOpened { track: TrackName, peer: PeerId, ticket: u64, begin: Begin },
-    /// The task that receives a track from a parent has ended.
-    PullEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
-    /// A round trip on the data connection to a parent has ended.
-    ParentChecked(tracks::ParentChecked),
-    /// A parent has forwarded objects that the origin did not sign.
-    ParentLied { track: TrackName, peer: PeerId },
-    /// A report from a task of one of the subsystems.
-    Subsystem(Box<SubsystemInput>),
-    /// This node has finished dialling back a peer's addresses.
-    DialledBack { peer: PeerId, probed: Probed },
-    /// It is time to ask this peer for a dial-back. The peer has had time to receive the addresses in this node's row.
-    DialBackDue(PeerId),
-    /// A parent has reported that this many objects of a track are missing.
-    Gap { track: TrackName, objects: u64 },
-    /// A fetch of a track's kept objects has ended.
-    Fetched { track: TrackName, fetch: Fetch },
-    /// The handover (the delivery of remaining data at shutdown) has ended, so the node may leave.
-    HandedOver,
-}
-
 /// The components that the core task starts with.
 pub(crate) struct Parts {
     pub(crate) mesh: Mesh,
     pub(crate) host: Host,
     pub(crate) host_events: mpsc::Receiver<HostEvent>,
-    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) requests: mpsc::Receiver<Call>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) started: Instant,
     pub(crate) data_dir: Option<DataDir>,
@@ -253,7 +148,7 @@ pub(crate) struct Core {
     bootstraps: watch::Sender<Vec<Multiaddr>>,
     bootstraps_named: usize,
     hello: Hello,
-    track_config: TrackConfig,
+    pub(crate) track_config: TrackConfig,
     keys: Arc<dyn Keys>,
     started: Instant,
     meters: Arc<Meters>,
@@ -317,7 +212,8 @@ pub(crate) struct Core {
     book_keeper: Option<BookKeeper>,
     uplinks: Uplinks,
     inbox: mpsc::Sender<FromLink>,
-    tasks: mpsc::Sender<FromTask>,
+    /// The queue in which the node's other tasks report. Users have another, so that neither can crowd the other out.
+    tasks: CoreQueue,
     /// The handle with which publishers and the handover ask the mesh for receipts.
     canvasser: ReceiptCollector,
     /// The callers that wait for the shutdown to finish.
@@ -333,31 +229,7 @@ pub(crate) struct Core {
 
 /// Runs a node until it has left the mesh.
 pub(crate) async fn run(parts: Parts) {
-    let Parts {
-        mesh,
-        host,
-        mut host_events,
-        mut requests,
-        events,
-        started,
-        data_dir,
-        bootstraps,
-        bootstraps_named,
-        advertise,
-        site,
-        hello,
-        track_config,
-        keys,
-        subsystems,
-        mut subsystem_queues,
-        bulk_pace,
-        meters,
-        problems,
-        heartbeat,
-        book_keeper,
-        forget_after,
-        undelivered,
-    } = parts;
+    let Parts { mesh, mut host_events, mut requests, mut subsystem_queues, started, data_dir, problems, .. } = parts;
     let (inbox, mut from_links) = mpsc::channel(INBOX_MESSAGES);
     let (tasks, mut from_tasks) = mpsc::channel(INBOX_MESSAGES);
     let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
@@ -369,15 +241,15 @@ pub(crate) async fn run(parts: Parts) {
     let (verdicts, forgotten_saver) = members::open_forgotten(data_dir.as_ref(), &mesh.config().mesh);
     let mut core = Core {
         mesh,
-        host,
+        host: parts.host,
         data_dir,
-        bootstraps,
-        bootstraps_named,
-        hello,
-        track_config,
-        keys,
+        bootstraps: parts.bootstraps,
+        bootstraps_named: parts.bootstraps_named,
+        hello: parts.hello,
+        track_config: parts.track_config,
+        keys: parts.keys,
         started,
-        meters,
+        meters: parts.meters,
         problems,
         turn_start: Instant::now(),
         links: BTreeMap::new(),
@@ -385,9 +257,9 @@ pub(crate) async fn run(parts: Parts) {
         next_dial: 0,
         circuits: Circuits::default(),
         joining: BTreeMap::new(),
-        own_addresses: OwnAddresses::new(advertise),
+        own_addresses: OwnAddresses::new(parts.advertise),
         successors: Successors::default(),
-        site: OwnSite::new(site),
+        site: OwnSite::new(parts.site),
         paths_reviewed: started,
         tracks: BTreeMap::new(),
         watchers: BTreeMap::new(),
@@ -399,13 +271,13 @@ pub(crate) async fn run(parts: Parts) {
         sampled_tracks: 0,
         spares: Spares::default(),
         pending_openings: Arc::new(()),
-        subsystems,
+        subsystems: parts.subsystems,
         holds: Holds::default(),
-        bulk_pace,
-        heartbeat,
-        book_keeper,
+        bulk_pace: parts.bulk_pace,
+        heartbeat: parts.heartbeat,
+        book_keeper: parts.book_keeper,
         uplinks,
-        events,
+        events: parts.events,
         repairs: RepairLog::new(started),
         silences: BTreeMap::new(),
         probes: Probes::default(),
@@ -423,15 +295,15 @@ pub(crate) async fn run(parts: Parts) {
         roster: Roster::restore(started, now_ms(), &saved),
         members_saver,
         forgotten_saver,
-        forget_after,
+        forget_after: parts.forget_after,
         evidence: review::Evidence::restore(now_ms(), &saved),
         inbox,
-        tasks,
+        tasks: CoreQueue(tasks),
         canvasser: ReceiptCollector(canvasser),
         shutdown: Vec::new(),
         stopping: false,
         awaits_only_heirs: false,
-        undelivered,
+        undelivered: parts.undelivered,
         left: false,
     };
     if let Some(epoch) = core.publications.register().greatest_epoch() {
@@ -466,9 +338,9 @@ pub(crate) async fn run(parts: Parts) {
                 core.turn_start = Instant::now();
                 core.on_host_event(event);
             }
-            Some(event) = from_tasks.recv() => {
+            Some(call) = from_tasks.recv() => {
                 core.turn_start = Instant::now();
-                core.on_task(event);
+                call(&mut core);
             }
             Some(round) = rounds.recv() => {
                 core.turn_start = Instant::now();
@@ -477,7 +349,7 @@ pub(crate) async fn run(parts: Parts) {
             request = requests.recv(), if requests_open => {
                 core.turn_start = Instant::now();
                 match request {
-                    Some(request) => core.on_request(request),
+                    Some(call) => call(&mut core),
                     None => {
                         // All handles of the node have been dropped.
                         requests_open = false;
@@ -499,9 +371,9 @@ pub(crate) async fn run(parts: Parts) {
             }
         }
         core.drain(&mut host_events, burst_time, Core::on_host_event);
-        core.drain(&mut from_tasks, burst_time, Core::on_task);
+        core.drain(&mut from_tasks, burst_time, |core, call| call(core));
         core.drain(&mut rounds, burst_time, Core::collection);
-        core.drain(&mut requests, burst_time, Core::on_request);
+        core.drain(&mut requests, burst_time, |core, call| call(core));
         core.poll_subsystem_queues(&mut subsystem_queues);
         let timers_start = Instant::now();
         core.on_time();
@@ -567,96 +439,10 @@ impl Core {
         }
     }
 
-    fn on_request(&mut self, request: Request) {
-        // A failed send means that the caller has gone. A publisher or subscriber in an undelivered reply is dropped
-        // with the reply, which undoes its registration.
-        match request {
-            Request::Publish(track, publishing, reply) => drop(reply.send(self.publish(track, publishing))),
-            Request::MayPublish(track, reply) => {
-                let has_rivals =
-                    self.mesh.checks_rivals(Instant::now(), &track) || self.mesh.other_origin(&track).is_some();
-                let _ = reply.send(self.may_republish(&track) && !has_rivals);
-            }
-            Request::Subscribe(track, from, reply) => drop(reply.send(self.subscribe(track, from))),
-            Request::Follow(track, from, reply) => drop(reply.send(self.follow(track, from))),
-            Request::WatchPrefix(prefix, reply) => drop(reply.send(self.watch_prefix(prefix))),
-            Request::TrackConfig(reply) => drop(reply.send(self.track_config)),
-            Request::Readiness(reply) => drop(reply.send(self.readiness())),
-            Request::TrackReadiness(reply) => drop(reply.send(self.track_readiness())),
-            Request::Peers(reply) => drop(reply.send(self.peers())),
-            Request::PeerList(reply) => drop(reply.send(self.peer_list())),
-            Request::Tracks(reply) => drop(reply.send(self.track_views())),
-            Request::Subscribable(tracks, reply) => drop(reply.send(self.subscribable(tracks))),
-            Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
-            Request::Collection(round) => self.collection(round),
-            Request::Census(subject, reply) => self.take_census(subject, reply),
-            Request::Tree(track, reply) => {
-                self.mesh.look_for(Instant::now(), track.clone());
-                let tree = inspect::tree(&self.mesh, &track).ok_or(NodeError::UnknownTrack(track));
-                drop(reply.send(tree));
-            }
-            Request::Offload(track, reply) => {
-                let offload = inspect::offload(&self.mesh, &track).ok_or(NodeError::UnknownTrack(track));
-                drop(reply.send(offload));
-            }
-            Request::Lag(request) => self.on_lag_request(request),
-            Request::Ping(peer, reach, reply) => self.ping(&peer, reach, reply),
-            Request::Facts(reply) => drop(reply.send(self.facts())),
-            Request::Review(strangers, keys, reply) => {
-                self.note_keys(&keys);
-                self.review(&strangers);
-                let _ = reply.send(());
-            }
-            Request::Why(what, reply) => drop(reply.send(self.why(&what))),
-            Request::PeerDetail(peer, reply) => drop(reply.send(self.peer_detail(&peer))),
-            Request::Repairs(reply) => drop(reply.send(self.repair_views())),
-            Request::Sites(track, reply) => drop(reply.send(self.site_views(track.as_ref()))),
-            Request::Figures(reply) => drop(reply.send(self.figures())),
-            Request::Control(request) => self.on_control_request(request),
-            Request::Subsystem(input) => self.on_subsystem_input(*input),
-            Request::Shutdown(reply) => {
-                self.shutdown.push(reply);
-                self.stop();
-            }
-        }
-    }
-
-    fn on_task(&mut self, event: FromTask) {
-        match event {
-            FromTask::Greeted(setup) => self.on_greeted(*setup),
-            FromTask::NotGreeted { dial, error } => self.on_not_greeted(dial, &error),
-            FromTask::Circuit(event) => self.on_circuit_event(*event),
-            FromTask::ChildOpening { peer, stream, opening } => self.on_child_opening(peer, stream, opening),
-            FromTask::SpareOpened { peer, stream } => self.spares.opened(Instant::now(), peer, stream),
-            FromTask::FeedEnded { track, peer, ticket, task, reason } => {
-                self.on_feed_ended(track, (peer, ticket), task, &reason)
-            }
-            FromTask::PullOpened { track, peer, ticket, begin } => {
-                if let Some(local) = self.tracks.get_mut(&track) {
-                    local.note_begin(peer, ticket, begin);
-                }
-                let now = Instant::now();
-                self.mesh.handle_input(
-                    now,
-                    mesh::Input::Tree(track.clone(), banyan_tree::Input::ParentOpened { peer, ticket }),
-                );
-                // Peers may ask to become children at once, so the tree must know where the ring begins.
-                self.tend_track(now, &track);
-            }
-            FromTask::PullEnded { track, peer, ticket, task, reason } => {
-                self.on_pull_ended(track, (peer, ticket), task, reason)
-            }
-            FromTask::ParentChecked(checked) => self.on_parent_checked(checked),
-            FromTask::ParentLied { track, peer } => {
-                self.mesh.handle_input(Instant::now(), mesh::Input::ParentForged { track, peer });
-            }
-            FromTask::Subsystem(input) => self.on_subsystem_input(*input),
-            FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
-            FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
-            FromTask::HandedOver => self.on_delivered(),
-            FromTask::Gap { track, objects } => self.repairs.missing(Instant::now(), &track, objects),
-            FromTask::Fetched { track, fetch } => self.on_fetched(&track, fetch),
-        }
+    /// Shuts the node down, and signals `reply` when that is complete.
+    pub(crate) fn shut_down(&mut self, reply: oneshot::Sender<()>) {
+        self.shutdown.push(reply);
+        self.stop();
     }
 
     /// Carries out all pending outputs of the mesh.

@@ -16,7 +16,7 @@ pub(super) type Watchers = BTreeMap<WatchId, mpsc::Sender<TrackName>>;
 
 impl Core {
     /// Begins a watch; `None` if the node has too many.
-    pub(super) fn watch_prefix(&mut self, prefix: TrackName) -> Option<mpsc::Receiver<TrackName>> {
+    pub(crate) fn watch_prefix(&mut self, prefix: TrackName) -> Option<mpsc::Receiver<TrackName>> {
         self.end_abandoned_watches();
         let id = self.mesh.watch_prefix(Instant::now(), prefix)?;
         let (watcher, found) = mpsc::channel(QUEUED_MAX);

@@ -97,7 +97,7 @@ impl PendingProbe {
 
 impl Core {
     /// Probes the peer that `text` names. If `reach` is set, also asks the peer to dial this node back.
-    pub(super) fn ping(&mut self, text: &str, reach: bool, reply: Reply) {
+    pub(crate) fn ping(&mut self, text: &str, reach: bool, reply: Reply) {
         let peer = match select::peer(&self.mesh, text) {
             Ok(peer) => peer,
             Err(error) => return drop(reply.send(Err(peer_lookup_error(text, error)))),
@@ -179,12 +179,12 @@ impl Core {
         let tasks = self.tasks.clone();
         let timer = banyan_system::spawn(async move {
             sleep_until(due.into()).await;
-            let _ = tasks.send(super::FromTask::DialBackDue(peer)).await;
+            tasks.post(move |core| core.on_dial_back_due(peer)).await;
         });
         self.probes.trial = Some((due, AbortOnDropHandle::new(timer)));
     }
 
-    pub(super) fn on_dial_back_due(&mut self, peer: PeerId) {
+    fn on_dial_back_due(&mut self, peer: PeerId) {
         if self.prepare_probe(peer) {
             self.begin_probe(peer, true, None);
         }
@@ -237,11 +237,11 @@ impl Core {
                 (address.to_string(), timeout(DIAL_BACK_TIMEOUT, host.identify(address)).await == Ok(Ok(from)))
             });
             let reached = futures::future::join_all(dials).await;
-            let _ = tasks.send(super::FromTask::DialledBack { peer: from, probed: Probed { reached, ..probed } }).await;
+            tasks.post(move |core| core.on_dialled_back(from, Probed { reached, ..probed })).await;
         });
     }
 
-    pub(super) fn on_dialled_back(&mut self, peer: PeerId, probed: Probed) {
+    fn on_dialled_back(&mut self, peer: PeerId, probed: Probed) {
         self.probes.dialling_back.remove(&peer);
         self.send(peer, &Control::Probed(probed));
     }

@@ -81,7 +81,7 @@ pub(crate) struct TrackReadiness {
 }
 
 impl Core {
-    pub(super) fn readiness(&self) -> Readiness {
+    pub(crate) fn readiness(&self) -> Readiness {
         let table = self.mesh.table();
         let mut suspect = 0;
         let mut lost = Vec::new();
@@ -100,7 +100,7 @@ impl Core {
     }
 
     /// The peers of the table, and the dead peers that the table has dropped.
-    pub(super) fn peer_list(&self) -> Peers {
+    pub(crate) fn peer_list(&self) -> Peers {
         let now = Instant::now();
         let table = self.mesh.table();
         let mut list = self.peers();
@@ -115,7 +115,7 @@ impl Core {
     }
 
     /// The readiness of every track that this node knows without querying peers.
-    pub(super) fn track_readiness(&mut self) -> Vec<TrackReadiness> {
+    pub(crate) fn track_readiness(&mut self) -> Vec<TrackReadiness> {
         let mut all = Vec::new();
         for track in self.track_views().tracks {
             let fault = if TrackName::new(&track.track).is_ok_and(|name| self.awaits_holder(&name)) {

@@ -12,7 +12,7 @@ use banyan_tree::{DetachReason, MoveReason};
 use super::Core;
 
 impl Core {
-    pub(super) fn repair_views(&self) -> Repairs {
+    pub(crate) fn repair_views(&self) -> Repairs {
         self.repairs.view(self.started_unix_ms(), |peer| inspect::name(&self.mesh, peer))
     }
 

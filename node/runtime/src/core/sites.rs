@@ -68,7 +68,7 @@ impl Core {
         self.emit(Event::TooMuch { track, bytes_per_s: needs, fits_bytes_per_s: carries });
     }
 
-    pub(super) fn site_views(&self, only: Option<&TrackName>) -> Sites {
+    pub(crate) fn site_views(&self, only: Option<&TrackName>) -> Sites {
         let is_wanted = |link: &NarrowLink| only.is_none_or(|track| track.as_str() == link.track);
         let narrow = self.site.narrow.iter().filter(|(at, link)| at.elapsed() < NARROW_LIFETIME && is_wanted(link));
         let mut sites = inspect::sites(&self.mesh, only);

@@ -13,7 +13,7 @@ use banyan_gossip::PeerId;
 use banyan_transport::host::Stream;
 use futures::{AsyncReadExt, FutureExt};
 
-use super::{Core, FromTask};
+use super::Core;
 
 /// Maximum number of spare streams over all tracks: each is a separate connection, about 100 KiB at either end.
 const SPARES_MAX: usize = 8;
@@ -44,7 +44,7 @@ impl Spares {
     }
 
     /// Records the result of opening a spare stream to `peer`; `None` means failure, and pauses retries.
-    pub(super) fn opened(&mut self, now: Instant, peer: PeerId, stream: Option<Stream>) {
+    fn opened(&mut self, now: Instant, peer: PeerId, stream: Option<Stream>) {
         if let Some(waiting) = self.streams.get_mut(&peer).filter(|spare| spare.is_none()) {
             *waiting = stream;
             if waiting.is_none() {
@@ -99,7 +99,7 @@ impl Core {
             let (host, tasks) = (self.host.clone(), self.tasks.clone());
             banyan_system::spawn(async move {
                 let stream = host.open_data(peer, addresses).await.ok();
-                let _ = tasks.send(FromTask::SpareOpened { peer, stream }).await;
+                tasks.post(move |core| core.spares.opened(Instant::now(), peer, stream)).await;
             });
         }
     }

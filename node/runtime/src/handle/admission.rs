@@ -15,10 +15,7 @@ use banyan_transport::{
 };
 
 use super::node::Node;
-use crate::{
-    core::{ControlRequest, Request},
-    types::NodeError,
-};
+use crate::types::NodeError;
 
 /// Maximum lifetime of an invitation.
 pub const INVITE_MAX: Duration = Duration::from_secs(365 * 86400);
@@ -152,7 +149,7 @@ impl Node {
         let own = self.admission().fingerprints();
         let key = |(place, key): (usize, &Fingerprint)| KeyView { key: key.to_string(), in_use: place == 0 };
         let keys = own.iter().enumerate().map(key).collect();
-        let other_keys = self.ask(|reply| Request::Control(ControlRequest::OtherKeys(own, reply))).await?;
+        let other_keys = self.core.call(move |core| core.other_keys(&own)).await?;
         let refusals = authenticator.refusals();
         Ok(KeysView {
             mesh: mesh.to_string(),

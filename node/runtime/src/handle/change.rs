@@ -8,10 +8,7 @@ use banyan_tree::Rules;
 use tokio::time::timeout;
 
 use super::node::Node;
-use crate::{
-    core::{ControlRequest, Request, check_site},
-    types::NodeError,
-};
+use crate::{core::check_site, types::NodeError};
 
 /// The timeout of a join, longer than any dial and handshake.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -25,7 +22,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn set_capacity(&self, slots: u16) -> Result<(), NodeError> {
-        self.ask(|reply| Request::Control(ControlRequest::Capacity(slots, reply))).await
+        self.core.call(move |core| core.set_capacity(slots)).await
     }
 
     /// Sets and removes tags of this node; a key in both lists is set. Returns all of its tags.
@@ -37,7 +34,7 @@ impl Node {
         set: BTreeMap<String, String>,
         unset: Vec<String>,
     ) -> Result<BTreeMap<String, String>, NodeError> {
-        self.ask(|reply| Request::Control(ControlRequest::Tags { set, unset, reply })).await?
+        self.core.call(move |core| core.change_tags(set, &unset)).await?
     }
 
     /// Replaces all of this node's tags.
@@ -45,7 +42,7 @@ impl Node {
     /// # Errors
     /// As [`Node::change_tags`].
     pub async fn set_tags(&self, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
-        self.ask(|reply| Request::Control(ControlRequest::AllTags(tags, reply))).await?
+        self.core.call(|core| core.set_tags(tags)).await?
     }
 
     /// Sets this node's [site](crate::Builder::site). With `None`, the site is derived from the subnet again.
@@ -54,7 +51,7 @@ impl Node {
     /// [`NodeError::InvalidSite`]: nothing has changed. [`NodeError::Shutdown`].
     pub async fn set_site(&self, name: Option<String>) -> Result<(), NodeError> {
         name.as_deref().map_or(Ok(()), check_site)?;
-        self.ask(|reply| Request::Control(ControlRequest::Site(name, reply))).await
+        self.core.call(|core| core.set_site(name)).await
     }
 
     /// Replaces the access rules. The node drops children that may not follow a track, and stops following origins
@@ -63,7 +60,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn set_rules(&self, rules: Rules) -> Result<(), NodeError> {
-        self.ask(|reply| Request::Control(ControlRequest::Rules(rules, reply))).await
+        self.core.call(|core| core.set_rules(rules)).await
     }
 
     /// Broadcasts a user event: every node, this one included, reports one [`Event::User`](banyan_proto::views::Event::User).
@@ -72,7 +69,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Event`]: nothing was sent. [`NodeError::Shutdown`].
     pub async fn tell(&self, name: String, payload: String) -> Result<String, NodeError> {
-        Ok(self.ask(|reply| Request::Control(ControlRequest::Tell { name, payload, reply })).await??)
+        Ok(self.core.call(|core| core.tell(name, payload)).await??)
     }
 
     /// Joins the mesh through a multiaddr or `host:port`, and returns the peer found there. Unlike a bootstrap address,
@@ -87,7 +84,7 @@ impl Node {
     /// Links this node to the first peer that answers at one of `addresses`. `address` names them in error messages.
     pub(super) async fn dial(&self, addresses: Vec<host::Multiaddr>, address: &str) -> Result<PeerId, NodeError> {
         let not_joined = |reason| NodeError::NotJoined { address: truncated(address), reason };
-        let joined = self.ask(|reply| Request::Control(ControlRequest::Join(addresses, reply)));
+        let joined = self.core.ask(|core, reply| core.join(addresses, reply));
         match timeout(JOIN_TIMEOUT, joined).await {
             Ok(Ok(Err(NodeError::NotJoined { reason, .. }))) => Err(not_joined(reason)),
             Ok(joined) => joined?,
@@ -105,7 +102,7 @@ impl Node {
             let address = truncated(&addresses[BOOTSTRAPS_MAX]);
             return Err(NodeError::Address { address, reason: "there are 64 others".to_owned() });
         }
-        self.ask(|reply| Request::Control(ControlRequest::Bootstraps(parsed, reply))).await
+        self.core.call(|core| core.set_bootstraps(parsed)).await
     }
 }
 

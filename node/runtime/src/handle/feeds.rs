@@ -9,7 +9,6 @@ use tokio::sync::mpsc;
 
 use super::node::Node;
 use crate::{
-    core::Request,
     follower::{FollowFrom, Follower},
     publisher::Publisher,
     resumable::Publishing,
@@ -38,18 +37,18 @@ impl Node {
     /// As [`Node::subscribe`].
     pub async fn follow(&self, track: TrackName, from: impl Into<FollowFrom>) -> Result<Follower, NodeError> {
         let from = from.into();
-        self.ask(|reply| Request::Follow(track, from, reply)).await?
+        self.core.call(move |core| core.follow(track, from)).await?
     }
 
     /// The names of the tracks below `prefix` that have a publisher, now or later; `None` if too many prefixes are watched. A
     /// name may come more than once. The queue ends when the node stops, or if it is not read.
     pub async fn watch_prefix(&self, prefix: TrackName) -> Result<Option<mpsc::Receiver<TrackName>>, NodeError> {
-        self.ask(|reply| Request::WatchPrefix(prefix, reply)).await
+        self.core.call(|core| core.watch_prefix(prefix)).await
     }
 
     /// An empty ring for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.
     pub async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
-        let mut track = Track::new_resumed_origin(self.ask(Request::TrackConfig).await?, mode, first);
+        let mut track = Track::new_resumed_origin(self.core.call(|core| core.track_config).await?, mode, first);
         track.set_keep(keep);
         Ok(track)
     }

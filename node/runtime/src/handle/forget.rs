@@ -9,7 +9,6 @@ use tokio::time::{sleep, timeout};
 use super::node::Node;
 use crate::{
     core::{
-        ControlRequest, Request,
         forgetting::{Member, MemberState},
         tracks::named_subscribers::{FOLLOWER_AWAY, FOLLOWER_BEHIND},
     },
@@ -64,7 +63,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn forget_peers(&self, peers: Vec<(PeerId, Option<String>)>) -> Result<(), NodeError> {
-        self.ask(|reply| Request::Control(ControlRequest::Forget(peers, reply))).await
+        self.core.call(|core| core.forget_peers(peers)).await
     }
 
     /// Takes the problems of a `kind` off the list, or only the one about `subject`, and returns them. The absent machines of
@@ -91,7 +90,7 @@ impl Node {
 
     /// The nodes that the core task, the topics or the library remember.
     async fn members(&self) -> Result<Members, NodeError> {
-        let mut members = self.ask(|reply| Request::Control(ControlRequest::KnownMembers(reply))).await?;
+        let mut members = self.core.call(|core| core.known_members()).await?;
         let receivers = self.sender().offline_nodes(&[]).await.unwrap_or_default();
         for (peer, label) in self.topics.noted_peers().into_iter().chain(receivers) {
             let member = members.entry(peer).or_insert(Member { label: None, state: MemberState::Gone });
@@ -109,7 +108,7 @@ impl Node {
             }
         };
         let is_gone = async {
-            let members = || self.ask(|reply| Request::Control(ControlRequest::KnownMembers(reply)));
+            let members = || self.core.call(|core| core.known_members());
             while members().await.is_ok_and(|all| all.get(&peer).is_some_and(|it| it.state == MemberState::Live)) {
                 sleep(POLL_INTERVAL).await;
             }

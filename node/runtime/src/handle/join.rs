@@ -19,7 +19,7 @@ use banyan_transport::{
 
 use super::node::Node;
 use crate::{
-    core::{ControlRequest, MemberState, Request},
+    core::MemberState,
     state::data_dir::{DataDir, PastPeers},
     types::{JoinError, NodeError},
 };
@@ -58,7 +58,7 @@ impl Node {
         if token.mesh != admission.mesh {
             return Err(JoinError::OtherMesh(token.mesh.clone()).into());
         }
-        let members = self.ask(|reply| Request::Control(ControlRequest::KnownMembers(reply))).await?;
+        let members = self.core.call(|core| core.known_members()).await?;
         if members.get(&token.inviter).is_some_and(|inviter| inviter.state == MemberState::Live) {
             return Ok(token.inviter);
         }
@@ -73,13 +73,12 @@ impl Node {
         let has_moved = joining.redeem().await?;
         joining.record(key_before).map_err(JoinError::File)?;
         let addresses = joining.addresses();
-        self.ask(|reply| Request::Control(ControlRequest::Invited { addresses: addresses.clone(), has_moved, reply }))
-            .await?;
+        self.core.call(move |core| core.on_invited(addresses, has_moved)).await?;
         if has_moved {
             // The file was emptied before the key changed, in case of a crash. The library may have saved its records since.
             leave_transfers(&self.sender()).await;
         }
-        self.dial(addresses, &token.inviter.to_string()).await
+        self.dial(joining.addresses(), &token.inviter.to_string()).await
     }
 }
 

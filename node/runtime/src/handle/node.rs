@@ -23,17 +23,14 @@ use banyan_proto::{
 use banyan_system::problems::Problems;
 use futures::{Stream, stream};
 use tokio::{
-    sync::{broadcast, mpsc, oneshot},
+    sync::{broadcast, mpsc},
     time::{sleep, timeout},
 };
 
 use super::{admission::Admission, checkup::Machine};
 use crate::{
     cameras::Cameras,
-    core::{
-        Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, diagnostics::Facts, gauges::Figures,
-        readiness::Readiness,
-    },
+    core::{Answer, Call, CoreQueue, REPUBLISH_WAIT_MAX, diagnostics::Facts, gauges::Figures, readiness::Readiness},
     event_log::{EventLog, Since},
     meters::Meters,
     publisher::Publisher,
@@ -80,7 +77,7 @@ const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone)]
 pub struct Node {
     me: PeerId,
-    requests: mpsc::Sender<Request>,
+    pub(super) core: CoreQueue,
     /// The event log. The reference is weak, so that event streams end when the node stops, even if handles remain.
     events: Weak<EventLog>,
     incoming: Arc<Incoming>,
@@ -98,7 +95,7 @@ pub struct Node {
 impl Node {
     pub(crate) fn new(
         me: PeerId,
-        requests: mpsc::Sender<Request>,
+        requests: mpsc::Sender<Call>,
         events: Weak<EventLog>,
         incoming: Arc<Incoming>,
         (library, topics): (Library, Arc<Hub>),
@@ -107,7 +104,7 @@ impl Node {
     ) -> Self {
         Self {
             me,
-            requests,
+            core: CoreQueue(requests),
             events,
             incoming,
             library,
@@ -124,7 +121,7 @@ impl Node {
     /// A handle that does not keep the node in its mesh.
     pub(super) fn downgrade(&self) -> WeakNode {
         let (closed, _) = mpsc::channel(1);
-        WeakNode { requests: self.requests.downgrade(), rest: Self { requests: closed, ..self.clone() } }
+        WeakNode { requests: self.core.0.downgrade(), rest: Self { core: CoreQueue(closed), ..self.clone() } }
     }
 
     /// The node's topics.
@@ -153,13 +150,6 @@ impl Node {
         self.me
     }
 
-    /// Sends a request to the core task, and waits for the response.
-    pub(crate) async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, NodeError> {
-        let (reply, answer) = oneshot::channel();
-        self.requests.send(request(reply)).await.map_err(|_| NodeError::Shutdown)?;
-        answer.await.map_err(|_| NodeError::Shutdown)
-    }
-
     /// This node's status, with its problems.
     ///
     /// # Errors
@@ -180,7 +170,7 @@ impl Node {
 
     /// Whether the node is ready, and which peers it has lost.
     pub async fn readiness(&self) -> Result<Readiness, NodeError> {
-        self.ask(Request::Readiness).await
+        self.core.call(|core| core.readiness()).await
     }
 
     /// All known peers, excluding this node. A dead peer stays for a day.
@@ -188,13 +178,13 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn peers(&self) -> Result<Peers, NodeError> {
-        self.census(Subject::Query(Query::Slots)).await?;
-        self.ask(Request::PeerList).await
+        self.census(Query::Slots).await?;
+        self.core.call(|core| core.peer_list()).await
     }
 
     /// The peers in the local peer table, without a census.
     pub async fn known_peers(&self) -> Option<Vec<views::Peer>> {
-        Some(self.ask(Request::Peers).await.ok()?.peers)
+        Some(self.core.call(|core| core.peers()).await.ok()?.peers)
     }
 
     /// All tracks of the mesh. If the gossiped rows omit some tracks, all nodes are queried, which takes at most 1.5 s.
@@ -202,23 +192,23 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn tracks(&self) -> Result<Tracks, NodeError> {
-        self.census(Subject::Query(Query::Tracks)).await?;
+        self.census(Query::Tracks).await?;
         self.known_tracks().await
     }
 
     /// The tracks that this node knows without asking: its own, and those that rows list.
     pub async fn known_tracks(&self) -> Result<Tracks, NodeError> {
-        self.ask(Request::Tracks).await
+        self.core.call(|core| core.track_views()).await
     }
 
-    async fn census(&self, subject: Subject) -> Result<(), NodeError> {
-        self.ask(|reply| Request::Census(subject, reply)).await
+    /// Collects from all nodes what the gossiped rows omit about `query`.
+    pub(super) async fn census(&self, query: Query) -> Result<(), NodeError> {
+        self.core.ask(|core, reply| core.take_census(Some(query), reply)).await
     }
 
-    /// Asks peers about a track that no row lists and that this node does not follow. Shortly afterwards,
-    /// [`Node::tracks`] and the other views show the track for a limited time.
-    pub(crate) async fn look_for(&self, track: &TrackName) -> Result<(), NodeError> {
-        self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
+    /// As [`Node::census`], for a track or a peer that a user has named.
+    async fn census_of_name(&self, name: String) -> Result<(), NodeError> {
+        self.core.ask(move |core, reply| core.take_census(core.query_of(&name), reply)).await
     }
 
     /// The tree of a track. If the gossiped rows omit some members, all nodes are queried, which takes at most 1.5 s.
@@ -226,8 +216,9 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
     pub async fn tree(&self, track: &TrackName) -> Result<TreeView, NodeError> {
-        self.census(Subject::Query(Query::Track(track.clone()))).await?;
-        self.ask(|reply| Request::Tree(track.clone(), reply)).await?
+        self.census(Query::Track(track.clone())).await?;
+        let track = track.clone();
+        self.core.call(|core| core.tree_view(track)).await?
     }
 
     /// The amount of `track` that each node forwards. At the origin this covers the whole tree, elsewhere this node's
@@ -236,21 +227,23 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
     pub async fn offload(&self, track: &TrackName) -> Result<OffloadView, NodeError> {
-        self.census(Subject::Query(Query::Track(track.clone()))).await?;
-        self.ask(|reply| Request::Offload(track.clone(), reply)).await?
+        self.census(Query::Track(track.clone())).await?;
+        let track = track.clone();
+        self.core.call(|core| core.offload_view(track)).await?
     }
 
     /// The sites and the links between them: of the whole mesh, or of one track.
     pub async fn sites(&self, track: Option<&TrackName>) -> Result<banyan_proto::views::sites::Sites, NodeError> {
         if let Some(track) = track {
-            self.census(Subject::Query(Query::Track(track.clone()))).await?;
+            self.census(Query::Track(track.clone())).await?;
         }
-        self.ask(|reply| Request::Sites(track.cloned(), reply)).await
+        let track = track.cloned();
+        self.core.call(move |core| core.site_views(track.as_ref())).await
     }
 
     /// The current values of the gauges in the metrics.
     pub async fn figures(&self) -> Result<Figures, NodeError> {
-        self.ask(Request::Figures).await
+        self.core.call(|core| core.figures()).await
     }
 
     /// The node's counters.
@@ -280,8 +273,9 @@ impl Node {
     /// [`NodeError::UnknownName`], [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`],
     /// [`NodeError::Shutdown`].
     pub async fn why(&self, what: &str) -> Result<Why, NodeError> {
-        self.census(Subject::Name(what.to_owned())).await?;
-        self.ask(|reply| Request::Why(what.to_owned(), reply)).await?
+        self.census_of_name(what.to_owned()).await?;
+        let what = what.to_owned();
+        self.core.call(move |core| core.why(&what)).await?
     }
 
     /// The details of a peer, given by id, part of an id, or label.
@@ -289,8 +283,9 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`], [`NodeError::Shutdown`].
     pub async fn peer_detail(&self, peer: &str) -> Result<PeerDetail, NodeError> {
-        self.census(Subject::Name(format!("peer:{peer}"))).await?;
-        self.ask(|reply| Request::PeerDetail(peer.to_owned(), reply)).await?
+        self.census_of_name(format!("peer:{peer}")).await?;
+        let peer = peer.to_owned();
+        self.core.call(move |core| core.peer_detail(&peer)).await?
     }
 
     /// Measures one round trip to a peer, given by id, part of an id, or label. Dials the peer if there is no link.
@@ -310,12 +305,13 @@ impl Node {
     }
 
     pub(crate) async fn probe(&self, peer: &str, reach: bool) -> Result<Answer, NodeError> {
-        let asked = self.ask(|reply| Request::Ping(peer.to_owned(), reach, reply));
+        let name = peer.to_owned();
+        let asked = self.core.ask(move |core, reply| core.ping(&name, reach, reply));
         timeout(PING_TIMEOUT, asked).await.unwrap_or_else(|_| Ok(Err(NodeError::NoAnswer(peer.to_owned()))))?
     }
 
     pub(crate) async fn facts(&self) -> Result<Facts, NodeError> {
-        self.ask(Request::Facts).await
+        self.core.call(|core| core.facts()).await
     }
 
     /// This node's recent repairs: how it found new parents.
@@ -323,7 +319,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn repairs(&self) -> Result<Repairs, NodeError> {
-        self.ask(Request::Repairs).await
+        self.core.call(|core| core.repair_views()).await
     }
 
     /// Starts publishing a track from object id 0 of a new epoch. The call first waits up to 2 s for two things: this
@@ -342,11 +338,15 @@ impl Node {
         let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
         // The wait is usually one hop of gossip. A subscriber that comes during it gets the previous publication instead.
         let mut pause = Duration::from_millis(1);
-        while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {
+        while !self.may_publish(track.clone()).await? && Instant::now() < deadline {
             sleep(pause).await;
             pause = REPUBLISH_POLL_INTERVAL.min(2 * pause);
         }
-        self.ask(|reply| Request::Publish(track, publishing, reply)).await?
+        self.core.call(|core| core.publish(track, publishing)).await?
+    }
+
+    async fn may_publish(&self, track: TrackName) -> Result<bool, NodeError> {
+        self.core.call(move |core| core.may_publish(&track)).await
     }
 
     /// Waits until at least `receivers` nodes have a subscriber of the track, and then publishes it as [`Node::publish`] does.
@@ -369,7 +369,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::TooManyTracks`], [`NodeError::Shutdown`].
     pub async fn subscribe(&self, track: TrackName, options: SubscribeOptions) -> Result<Subscriber, NodeError> {
-        self.ask(|reply| Request::Subscribe(track, options.from, reply)).await?
+        self.core.call(move |core| core.subscribe(track, options.from)).await?
     }
 
     /// The library of this node; `None` if it has shared no folder yet: see [`Node::share`].
@@ -401,7 +401,7 @@ impl Node {
     /// Another peer of the mesh, to open streams to.
     #[must_use]
     pub fn peer(&self, id: PeerId) -> Peer {
-        Peer::new(self.clone(), id)
+        Peer { node: self.clone(), id }
     }
 
     /// Waits for the next stream that a peer opens. Skips streams that this node has already opened or accepted. Cancel-safe.
@@ -413,13 +413,13 @@ impl Node {
     }
 
     pub(crate) async fn session(&self, peer: PeerId) -> Result<Arc<Session>, OpenError> {
-        let asked = self.ask(|reply| SessionInput::Wanted(peer, reply).into());
+        let asked = self.core.ask(move |core, reply| core.on_session_request(peer, reply));
         timeout(OPEN_TIMEOUT, asked).await.ok().and_then(Result::ok).unwrap_or(Err(OpenError::NotConnected))
     }
 
     /// Waits until the node has left the mesh, for whatever reason. Cancel-safe.
     pub async fn closed(&self) {
-        self.requests.closed().await;
+        self.core.0.closed().await;
     }
 
     /// Leaves the mesh: delivers the published objects, notifies the peers, moves the children to other parents, closes
@@ -427,7 +427,7 @@ impl Node {
     /// 3 s. Waiting for receivers that are still getting a publication, or for a peer that copies kept objects, can add up
     /// to 20 s.
     pub async fn shutdown(&self) {
-        let _ = self.ask(Request::Shutdown).await;
+        let _ = self.core.ask(|core, reply| core.shut_down(reply)).await;
     }
 
     /// Like [`Node::shutdown`], but also reports whether all published objects were delivered. The result is available
@@ -444,13 +444,13 @@ impl Node {
 /// A [`Node`] for the node's own tasks, which must not keep it from leaving when all other handles are dropped.
 #[derive(Debug)]
 pub(super) struct WeakNode {
-    requests: mpsc::WeakSender<Request>,
+    requests: mpsc::WeakSender<Call>,
     rest: Node,
 }
 
 impl WeakNode {
     pub(super) fn upgrade(&self) -> Option<Node> {
-        Some(Node { requests: self.requests.upgrade()?, ..self.rest.clone() })
+        Some(Node { core: CoreQueue(self.requests.upgrade()?), ..self.rest.clone() })
     }
 }
 
@@ -462,10 +462,6 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub(crate) const fn new(node: Node, id: PeerId) -> Self {
-        Self { node, id }
-    }
-
     /// The peer's id.
     #[must_use]
     pub const fn id(&self) -> PeerId {

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::node::Node;
 use crate::{
-    core::{Request, readiness::TrackFault},
+    core::readiness::TrackFault,
     delivery::collection::{Round, Watch},
     types::NodeError,
 };
@@ -64,7 +64,8 @@ impl Node {
     async fn receivers(&self, track: &TrackName) -> Result<(usize, Tally, Duration), NodeError> {
         let watch = Watch::new(track.clone(), None, None, true);
         let watches = vec![Arc::clone(&watch)];
-        let pause = self.ask(|reply| Request::Collection(Round { watches, skip_if_large: false, reply })).await?;
+        let pause =
+            self.core.ask(|core, reply| core.collection(Round { watches, skip_if_large: false, reply })).await?;
         let mut tally = watch.tally().clone();
         Ok((tally.keep_waiting(), tally, pause.unwrap_or(POLL_INTERVAL)))
     }
@@ -104,8 +105,9 @@ impl Node {
                 (count < *wanted).then(|| format!("{count} of {wanted} receivers wait for {track}"))
             }
             Condition::Track(name) => {
-                self.look_for(name).await?;
-                let tracks = self.ask(Request::TrackReadiness).await?;
+                let track = name.clone();
+                self.core.post(|core| core.look_for(track)).await;
+                let tracks = self.core.call(|core| core.track_readiness()).await?;
                 match tracks.into_iter().find(|track| track.track == name.as_str()).map(|track| track.fault) {
                     None => Some(format!("{name} has no publisher or subscriber")),
                     Some(Some(TrackFault::Unpublished)) => Some(format!("nobody publishes {name}")),

@@ -8,10 +8,7 @@ use banyan_transport::host::{Circuit, Stream};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    super::{Core, links::DialFor},
-    CircuitEvent,
-};
+use super::super::{Core, links::DialFor};
 
 /// Maximum number of pending trial dials: attempts at a direct link whose failure is ignored.
 const TRIAL_DIALS_MAX: usize = 8;
@@ -57,11 +54,11 @@ impl Core {
         let tasks = self.tasks.clone();
         banyan_system::spawn(async move {
             sleep(DIAL_BACK_HEAD_START).await;
-            let _ = tasks.send(CircuitEvent::Arrived { asker, circuit }.into()).await;
+            tasks.post(move |core| core.accept_circuit(asker, circuit)).await;
         });
     }
 
-    pub(super) fn accept_circuit(&self, asker: PeerId, circuit: Circuit) {
+    fn accept_circuit(&self, asker: PeerId, circuit: Circuit) {
         let is_crossing = self.dials.values().any(|purpose| *purpose == DialFor::Circuit(asker));
         if is_crossing && self.mesh.me() < asker {
             // The circuit that this node dials would replace this one.
@@ -82,15 +79,13 @@ impl Core {
         let retries = banyan_system::spawn(async move {
             loop {
                 sleep(RETRY_INTERVAL.mul_f64(1.0 + fastrand::f64())).await;
-                if tasks.send(CircuitEvent::DirectDue(peer).into()).await.is_err() {
-                    return;
-                }
+                tasks.post(move |core| core.on_direct_due(peer)).await;
             }
         });
         Forwarding { forwarder, _retries: AbortOnDropHandle::new(retries) }
     }
 
-    pub(super) fn on_direct_due(&mut self, peer: PeerId) {
+    fn on_direct_due(&mut self, peer: PeerId) {
         if !self.subsystems.needs_same_link(&peer) {
             self.dial_on_trial(peer);
         }

@@ -7,10 +7,7 @@ use banyan_system::logging;
 use banyan_transport::host::Stream;
 use tokio::time::timeout;
 
-use super::{
-    super::{Core, holds::Holder},
-    CircuitEvent,
-};
+use super::super::{Core, holds::Holder};
 use crate::circuit::{self, Opening, STEP_TIMEOUT};
 
 /// Maximum number of circuits that a node forwards. Each has 64 KiB of buffers, and two streams.
@@ -85,11 +82,11 @@ impl Core {
             if let Err(error) = forward.await {
                 logging::debug!(%asker, %target, %error, "a circuit has ended");
             }
-            let _ = tasks.send(CircuitEvent::Ended { asker, target }.into()).await;
+            tasks.post(move |core| core.on_circuit_ended(asker, target)).await;
         });
     }
 
-    pub(super) fn on_circuit_ended(&mut self, asker: PeerId, target: PeerId) {
+    fn on_circuit_ended(&mut self, asker: PeerId, target: PeerId) {
         self.circuits.forwarded.0.remove(&(asker, target));
         for peer in [asker, target] {
             self.release_link(&peer, Holder::Circuit { asker, target });

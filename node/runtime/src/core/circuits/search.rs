@@ -18,10 +18,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    super::{Core, links::DialFor},
-    CircuitEvent,
-};
+use super::super::{Core, links::DialFor};
 use crate::circuit::{self, Opening, STEP_TIMEOUT};
 
 /// Maximum number of searches at a time.
@@ -118,7 +115,7 @@ impl Core {
     }
 
     /// Starts a later round of the search for `target`.
-    pub(super) fn continue_search(&mut self, target: PeerId) {
+    fn continue_search(&mut self, target: PeerId) {
         if !self.circuits.searches.running.contains_key(&target) {
             return;
         }
@@ -167,11 +164,11 @@ impl Core {
         let (requests, tasks) = (requests.collect(), self.tasks.clone());
         search.task = Some(AbortOnDropHandle::new(banyan_system::spawn(async move {
             let circuit = timeout(STEP_TIMEOUT, take_first_offer(requests)).await.ok().flatten();
-            let _ = tasks.send(CircuitEvent::Answered { target, circuit }.into()).await;
+            tasks.post(move |core| core.on_circuit_answer(target, circuit)).await;
         })));
     }
 
-    pub(super) fn on_circuit_answer(&mut self, target: PeerId, circuit: Option<Circuit>) {
+    fn on_circuit_answer(&mut self, target: PeerId, circuit: Option<Circuit>) {
         let Some(search) = self.circuits.searches.running.get_mut(&target) else { return };
         let Some(circuit) = circuit else { return self.on_round_failed(target) };
         search.tried = Some(circuit.forwarder);
@@ -191,7 +188,7 @@ impl Core {
             let tasks = self.tasks.clone();
             search.task = Some(AbortOnDropHandle::new(banyan_system::spawn(async move {
                 sleep(ROUND_PAUSE).await;
-                let _ = tasks.send(CircuitEvent::RoundDue(target).into()).await;
+                tasks.post(move |core| core.continue_search(target)).await;
             })));
         }
     }

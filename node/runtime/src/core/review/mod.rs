@@ -12,7 +12,7 @@ use std::{
 };
 
 use banyan_gossip::{Label, PeerId, table::Status as PeerStatus};
-use banyan_proto::mesh::inspect;
+use banyan_proto::{admission::Fingerprint, mesh::inspect};
 use banyan_system::{now_ms, problems::RESTART};
 use banyan_transport::host::{DialFailure, NetworkPaths, Protocol, Stranger};
 
@@ -55,7 +55,8 @@ impl Evidence {
 
 impl Core {
     /// Raises and clears the problems of the mesh and the tracks. `strangers` are the nodes that have failed admission.
-    pub(super) fn review(&mut self, strangers: &[Stranger]) {
+    pub(crate) fn review(&mut self, strangers: &[Stranger], own_keys: &[Fingerprint]) {
+        self.note_keys(own_keys);
         // A node that stops loses its links and parents by design.
         if self.stopping {
             return;
@@ -129,7 +130,7 @@ impl Core {
     }
 
     /// Records that a bootstrap address leads to a member, which may be this node.
-    pub(super) fn on_bootstrap_reached(&mut self) {
+    pub(crate) fn on_bootstrap_reached(&mut self) {
         self.evidence.has_reached_bootstrap = true;
         self.note_joined();
     }

@@ -28,7 +28,6 @@ use crate::{
     streams::session::Incoming,
     topics::{Hub, TopicsRequest},
 };
-pub(crate) use streams::SessionInput;
 use streams::Sessions;
 use topics::TopicsSubsystem;
 
@@ -40,12 +39,11 @@ pub(crate) struct Subsystems {
     sessions: Sessions,
 }
 
-/// A request or report for the core task's side of a subsystem.
+/// A request for the core task's side of a subsystem that has its own queue.
 #[derive(Debug)]
 pub(crate) enum SubsystemInput {
     Library(LibraryRequest),
     Topics(TopicsRequest),
-    Streams(SessionInput),
 }
 
 /// The queues of the subsystems that have their own, so that a busy subsystem takes no room from the node's users.
@@ -127,7 +125,6 @@ impl Core {
         match input {
             SubsystemInput::Library(request) => self.on_library_request(request),
             SubsystemInput::Topics(request) => self.on_topics_request(request),
-            SubsystemInput::Streams(input) => self.on_session_input(input),
         }
     }
 

@@ -15,9 +15,8 @@ use banyan_system::logging;
 use banyan_transport::host::Stream;
 use tokio::{sync::oneshot, task::AbortHandle, time::timeout};
 
-use super::SubsystemInput;
 use crate::{
-    core::{Core, FromTask, Request, holds::Holder},
+    core::{Core, holds::Holder},
     streams::{
         session::{Incoming, OPEN_TIMEOUT, Session},
         task::{self, SessionId},
@@ -26,31 +25,6 @@ use crate::{
 
 /// The reply channel of a request for a session.
 pub(crate) type SessionReply = oneshot::Sender<Result<Arc<Session>, OpenError>>;
-
-/// A user's request for a session, or a report from a session's task.
-#[derive(Debug)]
-pub(crate) enum SessionInput {
-    /// A request for the session that carries typed streams to a peer.
-    Wanted(PeerId, SessionReply),
-    /// The result of this node's attempt to open a session.
-    Opened { peer: PeerId, id: SessionId, stream: Result<Stream, String> },
-    /// A peer has opened a session.
-    Accepted { peer: PeerId, id: SessionId, stream: Stream },
-    /// A session has ended.
-    Ended { peer: PeerId, id: SessionId, reason: String },
-}
-
-impl From<SessionInput> for Request {
-    fn from(input: SessionInput) -> Self {
-        Self::Subsystem(Box::new(SubsystemInput::Streams(input)))
-    }
-}
-
-impl From<SessionInput> for FromTask {
-    fn from(input: SessionInput) -> Self {
-        Self::Subsystem(Box::new(SubsystemInput::Streams(input)))
-    }
-}
 
 /// The interval between checks for links that no session needs any more.
 const TICK: Duration = Duration::from_secs(5);
@@ -137,17 +111,8 @@ impl PeerStreams {
 }
 
 impl Core {
-    pub(super) fn on_session_input(&mut self, input: SessionInput) {
-        match input {
-            SessionInput::Wanted(peer, reply) => self.on_session_request(peer, reply),
-            SessionInput::Opened { peer, id, stream } => self.on_session_opened(peer, id, stream),
-            SessionInput::Accepted { peer, id, stream } => self.on_session_accepted(peer, id, stream),
-            SessionInput::Ended { peer, id, reason } => self.on_session_ended(peer, id, &reason),
-        }
-    }
-
     /// Replies with the session to `peer`, establishing the link and the session first if needed.
-    fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
+    pub(crate) fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
         if let Some(live) = self.subsystems.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
             let _ = reply.send(Ok(Arc::clone(&live.session)));
             return;
@@ -189,7 +154,7 @@ impl Core {
                 Ok(stream)
             };
             let stream = timeout(OPEN_TIMEOUT, open).await.unwrap_or_else(|_| Err("timed out".to_owned()));
-            let _ = tasks.send(SessionInput::Opened { peer, id, stream }.into()).await;
+            tasks.post(move |core| core.on_session_opened(peer, id, stream)).await;
         });
         self.peer_streams(peer).opening = Some(opening.abort_handle());
     }
@@ -223,7 +188,7 @@ impl Core {
         let tasks = self.tasks.clone();
         banyan_system::spawn(async move {
             match task::read_opening(&mut stream).await {
-                Ok(id) => drop(tasks.send(SessionInput::Accepted { peer, id, stream }.into()).await),
+                Ok(id) => tasks.post(move |core| core.on_session_accepted(peer, id, stream)).await,
                 Err(error) => logging::debug!(%peer, %error, "refused streams"),
             }
         });
@@ -255,7 +220,7 @@ impl Core {
         let task = banyan_system::spawn(async move {
             let reason = task::run(&carried, stream, &activity).await.to_string();
             carried.disconnect();
-            let _ = tasks.send(SessionInput::Ended { peer, id, reason }.into()).await;
+            tasks.post(move |core| core.on_session_ended(peer, id, &reason)).await;
         });
         let streams = self.peer_streams(peer);
         streams.end_session();

@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::routes::OPEN_TIMEOUT;
 use crate::{
-    core::{Core, FromTask},
+    core::Core,
     data::{DataError, fetch, line::Line},
 };
 
@@ -135,12 +135,12 @@ impl Core {
             if let Err(reason) = fetched {
                 logging::debug!(%track, %holder, reason, "the download of retained objects was interrupted");
             }
-            let _ = tasks.send(FromTask::Fetched { track, fetch }).await;
+            tasks.post(move |core| core.on_fetched(&track, fetch)).await;
         });
         local.history.fetching = Some(AbortOnDropHandle::new(task));
     }
 
-    pub(in crate::core) fn on_fetched(&mut self, track: &TrackName, fetch: Fetch) {
+    fn on_fetched(&mut self, track: &TrackName, fetch: Fetch) {
         let now = Instant::now();
         let Some(local) = self.tracks.get_mut(track) else { return };
         let new_line = |epoch, track| Arc::new(Line::new(epoch, track));

@@ -101,7 +101,7 @@ impl Core {
     }
 
     /// A view with only the members that were last found to hold up this node's publication.
-    pub(in crate::core) fn known_holders(&self, track: &TrackName) -> Option<Lag> {
+    pub(crate) fn known_holders(&self, track: &TrackName) -> Option<Lag> {
         let local = self.tracks.get(track)?;
         let mut known = Lag::default();
         known.track = track.to_string();
@@ -113,7 +113,7 @@ impl Core {
     }
 
     /// The tracks that this node is publishing to others.
-    pub(in crate::core) fn running_publications(&self) -> Vec<TrackName> {
+    pub(crate) fn running_publications(&self) -> Vec<TrackName> {
         let is_running =
             |local: &LocalTrack| local.published.is_some() && local.ended.is_none() && !local.feeds.is_empty();
         self.tracks.iter().filter(|(_, local)| is_running(local)).map(|(track, _)| track.clone()).collect()

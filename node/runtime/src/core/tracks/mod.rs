@@ -21,7 +21,7 @@ use banyan_gossip::{Backoff, PeerId, TrackName};
 use banyan_proto::{
     history::Position,
     mesh::{Mesh, OrphanWatch, RequestError, inspect, offload::Volume},
-    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
+    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, seal::Scope, track::Switch},
     views::Tracks,
 };
 use banyan_transport::host::Stream;
@@ -32,7 +32,7 @@ use self::{
     idle::IdleState,
     routes::{Feeding, Pulling},
 };
-pub(super) use self::{retained::Retained, routes::Publication, trial::ParentChecked};
+pub(super) use self::{retained::Retained, routes::Publication};
 use super::{Core, TRACK_TICK};
 use crate::{
     data::{
@@ -44,6 +44,7 @@ use crate::{
     follower::{FollowFrom, Follower},
     publisher::Publisher,
     resumable::{Publishing, Resumption},
+    store::Store,
     subscriber::Subscriber,
     types::{End, NodeError, Start},
 };
@@ -231,12 +232,6 @@ impl LocalTrack {
         Some(begin.newest - begin.from)
     }
 
-    pub(super) fn note_begin(&mut self, parent: PeerId, ticket: u64, begin: Begin) {
-        if let Some(pulling) = self.pulls.get_mut(&(parent, ticket)) {
-            (pulling.begin, pulling.replaced) = (Some(begin), None);
-        }
-    }
-
     /// The ticket of the stream from `parent`: the number that `parent` issued when it accepted this node.
     pub(super) fn ticket_of(&self, parent: &PeerId) -> Option<u64> {
         self.pulls.keys().rev().find(|(peer, _)| peer == parent).map(|(_, ticket)| *ticket)
@@ -271,7 +266,7 @@ impl Core {
         }
     }
 
-    pub(super) fn publish(&mut self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
+    pub(crate) fn publish(&mut self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         if self.stopping {
             return Err(NodeError::Shutdown);
         }
@@ -377,6 +372,11 @@ impl Core {
         self.tracks.get(track)?.shared.line()
     }
 
+    /// Connects the publisher's store to the publication `epoch`; `None` if there is no such publication with a store.
+    pub(crate) fn attach_store(&self, track: &TrackName, epoch: u64) -> Option<Store> {
+        self.line_of(track).filter(|line| line.epoch == epoch && line.lock().has_store()).map(Store::attach)
+    }
+
     /// Stops accepting objects from publishers. Returns the publications that may not have been fully delivered.
     pub(super) fn shut_publications(&self) -> Vec<Arc<Watch>> {
         let in_transit = |(track, local): (&TrackName, &LocalTrack)| {
@@ -403,9 +403,17 @@ impl Core {
         self.tracks.iter().filter_map(in_transit).collect()
     }
 
+    /// Whether `track` may be published now: this node's previous publication has reached its subscribers, and no peer seems to
+    /// publish the track. The news that a peer's publication has ended may come later than the next publisher, so that one
+    /// waits for it before it is refused.
+    pub(crate) fn may_publish(&mut self, track: &TrackName) -> bool {
+        let has_rivals = self.mesh.checks_rivals(Instant::now(), track) || self.mesh.other_origin(track).is_some();
+        self.may_republish(track) && !has_rivals
+    }
+
     /// Whether `track` may be published again. This node's ended publication must first reach all waiting subscribers.
     /// Otherwise they would follow the new publication and miss the ended one.
-    pub(super) fn may_republish(&self, track: &TrackName) -> bool {
+    fn may_republish(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
         let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };
         let is_heard =
@@ -418,13 +426,13 @@ impl Core {
         Scope { mesh: self.mesh.config().mesh.clone(), track: track.clone(), epoch, origin }
     }
 
-    pub(super) fn subscribe(&mut self, track: TrackName, from: Start) -> Result<Subscriber, NodeError> {
+    pub(crate) fn subscribe(&mut self, track: TrackName, from: Start) -> Result<Subscriber, NodeError> {
         let shared = self.take_part(&track, from == Start::Newest)?;
         let place = shared.join(Instant::now(), from, self.mesh.latest_epoch(&track));
         Ok(Subscriber::new(shared, place, &self.ledger))
     }
 
-    pub(super) fn follow(&mut self, track: TrackName, from: FollowFrom) -> Result<Follower, NodeError> {
+    pub(crate) fn follow(&mut self, track: TrackName, from: FollowFrom) -> Result<Follower, NodeError> {
         let shared = self.take_part(&track, from == FollowFrom::Start(Start::Newest))?;
         Ok(Follower::new(shared, from, &self.ledger))
     }
@@ -465,7 +473,7 @@ impl Core {
         }
     }
 
-    pub(super) fn track_views(&mut self) -> Tracks {
+    pub(crate) fn track_views(&mut self) -> Tracks {
         // A client that has just ended its publication must not see it as live until the next tick.
         self.note_ends(Instant::now());
         let mut views = inspect::tracks(&self.mesh);
@@ -493,7 +501,7 @@ impl Core {
     }
 
     /// Those of `tracks` to which the rules let this node subscribe.
-    pub(super) fn subscribable(&self, mut tracks: Vec<String>) -> Vec<String> {
+    pub(crate) fn subscribable(&self, mut tracks: Vec<String>) -> Vec<String> {
         let (me, config) = (self.mesh.me(), self.mesh.config());
         tracks.retain(|name| config.tree.rules.allow_name(Right::Subscribe, name, &me, Some(&config.tags)));
         tracks

@@ -137,11 +137,6 @@ impl Followers {
         self.named.is_any_beyond(track, end)
     }
 
-    /// See [`NamedSubscribers::confirmed`].
-    pub(in crate::core) fn confirmed(&self, track: &TrackName, epoch: u64) -> Option<u64> {
-        self.named.confirmed(track, epoch)
-    }
-
     /// Writes the last positions. After a fork, lines are published again from these positions, and disk snapshots are often
     /// taken of a stopped machine.
     pub(in crate::core) async fn save_at_shutdown(&mut self) {
@@ -268,9 +263,14 @@ impl Core {
         self.problems.replace(FOLLOWER_BEHIND, behind);
     }
 
+    /// See [`NamedSubscribers::confirmed`].
+    pub(crate) fn confirmed_objects(&self, track: &TrackName, epoch: u64) -> Option<u64> {
+        self.followers.named.confirmed(track, epoch)
+    }
+
     /// Pauses the publication `epoch`, whose store has `objects`. Returns what the named subscribers lack of them; `None` if this
     /// node has no such publication.
-    pub(in crate::core) fn pause_stored(&mut self, track: &TrackName, epoch: u64, objects: u64) -> Option<Lag> {
+    pub(crate) fn pause_stored(&mut self, track: &TrackName, epoch: u64, objects: u64) -> Option<Lag> {
         let now = Instant::now();
         let local = self.tracks.get_mut(track)?;
         let line = local.published.as_ref().filter(|line| line.epoch == epoch && line.lock().is_stored())?;

@@ -14,13 +14,13 @@ use banyan_system::logging;
 use banyan_transport::host::{Multiaddr, Stream};
 use banyan_tree::Tree;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::oneshot,
     task::{self, AbortHandle},
     time::timeout,
 };
 
 use super::{
-    super::{Core, FromTask},
+    super::{Core, CoreQueue},
     StreamKey,
 };
 use crate::data::{
@@ -180,16 +180,16 @@ impl Core {
                     stream.drive();
                     let error = pull::pull(shared, config, wanted, stream, activity, left, report).await;
                     if error.is_lie() {
-                        let (track, peer) = (name.clone(), parent);
-                        let _ = tasks.send(FromTask::ParentLied { track, peer }).await;
+                        let input = mesh::Input::ParentLied { track: name.clone(), peer: parent };
+                        tasks.post(|core| core.mesh.handle_input(Instant::now(), input)).await;
                     }
                     error.to_string()
                 }
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "opening the data stream timed out".to_owned(),
             };
-            let _ =
-                tasks.send(FromTask::PullEnded { track: name, peer: parent, ticket, task: task::id(), reason }).await;
+            let task = task::id();
+            tasks.post(move |core| core.on_pull_ended(name, (parent, ticket), task, reason)).await;
         });
         let replaced = local.pulls.remove(&(parent, ticket)).map(Box::new);
         let task = task.abort_handle();
@@ -219,7 +219,19 @@ impl Core {
         }
     }
 
-    pub(in crate::core) fn on_pull_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: String) {
+    /// Handles the first frame of the stream from the parent `peer`.
+    fn on_pull_opened(&mut self, track: &TrackName, (peer, ticket): StreamKey, begin: Begin) {
+        if let Some(pulling) = self.tracks.get_mut(track).and_then(|local| local.pulls.get_mut(&(peer, ticket))) {
+            pulling.begin = Some(begin);
+            pulling.replaced = None;
+        }
+        let now = Instant::now();
+        self.mesh.handle_input(now, mesh::Input::ParentOpened { track: track.clone(), peer, ticket });
+        // Peers may ask to become children at once, so the tree must know where the ring begins.
+        self.tend_track(now, track);
+    }
+
+    fn on_pull_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: String) {
         let Some(local) = self.tracks.get_mut(&track) else { return };
         if local.pulls.get(&key).is_some_and(|pulling| pulling.task.id() == task) {
             local.pulls.remove(&key);
@@ -286,7 +298,8 @@ impl Core {
         let reader = fed.reader();
         let task = banyan_system::spawn(async move {
             let reason = feed::feed(fed, stream, activity, sent, pace, remote).await.to_string();
-            let _ = tasks.send(FromTask::FeedEnded { track, peer: child, ticket, task: task::id(), reason }).await;
+            let task = task::id();
+            tasks.post(move |core| core.on_feed_ended(track, (child, ticket), task, &reason)).await;
         });
         let replaced = local.feeds.remove(&(child, ticket)).inspect(|replaced| replaced.task.abort());
         let (task, deferred) = (task.abort_handle(), replaced.is_some_and(|replaced| replaced.deferred));
@@ -317,7 +330,7 @@ impl Core {
         }
     }
 
-    pub(in crate::core) fn on_feed_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: &str) {
+    fn on_feed_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: &str) {
         let Some(local) = self.tracks.get_mut(&track) else { return };
         if local.feeds.get(&key).is_some_and(|feeding| feeding.task.id() == task) {
             local.feeds.remove(&key);
@@ -333,7 +346,7 @@ impl Core {
 
 /// A report from a pull task to the core task.
 struct Report {
-    tasks: mpsc::Sender<FromTask>,
+    tasks: CoreQueue,
     shared: Arc<SharedTrack>,
     epoch: u64,
     peer: PeerId,
@@ -342,13 +355,14 @@ struct Report {
 
 impl PullEvents for Report {
     async fn opened(&mut self, begin: Begin) {
-        let (track, peer, ticket) = (self.shared.name.clone(), self.peer, self.ticket);
-        let _ = self.tasks.send(FromTask::PullOpened { track, peer, ticket, begin }).await;
+        let (track, key) = (self.shared.name.clone(), (self.peer, self.ticket));
+        self.tasks.post(move |core| core.on_pull_opened(&track, key, begin)).await;
     }
 
     fn gap(&mut self, from: u64, to: u64) {
         self.shared.note_gap(self.epoch, from, to);
-        // This message only adds to the log of repairs, and may be dropped.
-        let _ = self.tasks.try_send(FromTask::Gap { track: self.shared.name.clone(), objects: to - from });
+        // This call only adds to the log of repairs, and may be dropped.
+        let track = self.shared.name.clone();
+        let _ = self.tasks.0.try_send(Box::new(move |core| core.repairs.missing(Instant::now(), &track, to - from)));
     }
 }

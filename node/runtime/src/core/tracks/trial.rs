@@ -11,20 +11,10 @@ use banyan_proto::mesh;
 use banyan_system::logging;
 use tokio::time::timeout;
 
-use super::super::{Core, FromTask};
+use crate::core::Core;
 
 /// The timeout of the round trip. It equals the time that a trial allows the parent for an object.
 const ROUND_TRIP_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// The result of a round trip to a parent whose rival has delivered first.
-#[derive(Debug)]
-pub(crate) struct ParentChecked {
-    track: TrackName,
-    parent: PeerId,
-    /// `(ticket, id of the next object)` for the streams of other parents.
-    rivals: Vec<(u64, u64)>,
-    has_answered: bool,
-}
 
 impl Core {
     /// Reports the progress of each stream of a trial, given as `(ticket, id of the next object)`.
@@ -40,12 +30,12 @@ impl Core {
         banyan_system::spawn(async move {
             // Opening a stream takes a round trip. Without addresses it uses the connection that exists.
             let has_answered = timeout(ROUND_TRIP_TIMEOUT, host.open_data(parent, Vec::new())).await.is_ok();
-            let _ = tasks.send(FromTask::ParentChecked(ParentChecked { track, parent, rivals, has_answered })).await;
+            tasks.post(move |core| core.on_parent_checked(track, parent, rivals, has_answered)).await;
         });
     }
 
-    pub(in crate::core) fn on_parent_checked(&mut self, checked: ParentChecked) {
-        let ParentChecked { track, parent, rivals, has_answered } = checked;
+    /// Takes the result of the round trip to `parent`. `rivals` has the progress of the streams from other parents.
+    fn on_parent_checked(&mut self, track: TrackName, parent: PeerId, rivals: Vec<(u64, u64)>, has_answered: bool) {
         let now = Instant::now();
         if self.parent_on_trial(&track) != Some(parent) {
             return;

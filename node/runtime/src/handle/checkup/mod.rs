@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use super::node::{Node, WeakNode};
 use crate::{
     cameras::CAMERA_DOWN,
-    core::{Request, diagnostics::Facts, review::mesh, tracks::health},
+    core::{diagnostics::Facts, review::mesh, tracks::health},
     types::NodeError,
     video,
 };
@@ -125,8 +125,8 @@ impl Node {
     }
 
     async fn review_mesh(&self) -> Result<(), NodeError> {
-        let admission = self.admission();
-        self.ask(|reply| Request::Review(admission.strangers(), admission.fingerprints(), reply)).await
+        let (strangers, keys) = (self.admission().strangers(), self.admission().fingerprints());
+        self.core.call(move |core| core.review(&strangers, &keys)).await
     }
 
     fn review_machine(&self) -> impl Future<Output = Vec<Finding>> + use<> {
@@ -136,7 +136,7 @@ impl Node {
     }
 
     async fn tracks_finding(&self) -> Result<Finding, NodeError> {
-        let all = self.ask(Request::TrackReadiness).await?;
+        let all = self.core.call(|core| core.track_readiness()).await?;
         let awaited = all.into_iter().filter(|track| track.is_followed && track.fault.is_some());
         let awaited: Vec<String> = awaited.map(|track| track.track).collect();
         if awaited.is_empty() {

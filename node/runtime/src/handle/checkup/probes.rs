@@ -14,7 +14,7 @@ use futures::future::{join, join_all};
 
 use super::reachable;
 use crate::{
-    core::{Answer, LagRequest, Request, diagnostics::Facts, review::mesh::NAMES_MAX, tracks::health::remedy_for},
+    core::{Answer, diagnostics::Facts, review::mesh::NAMES_MAX, tracks::health::remedy_for},
     handle::{
         node::Node,
         path::{self, Path},
@@ -80,7 +80,7 @@ impl Node {
 
     /// Whether large packets reach a sample of the linked peers.
     async fn paths(&self, facts: &Facts) -> Result<Vec<(String, Path)>, NodeError> {
-        let known = self.ask(Request::Peers).await?.peers;
+        let known = self.core.call(|core| core.peers()).await?.peers;
         let linked = facts.linked.iter().filter_map(|name| {
             let peer = known.iter().find(|peer| peer.peer_id == name.peer_id)?;
             Some((name, peer.addresses.iter().find_map(|address| path::endpoint(address))?))
@@ -93,7 +93,7 @@ impl Node {
 
     /// A problem for each publication of this node that does not reach all of its members.
     async fn losers(&self) -> Result<Vec<(Kind, Report)>, NodeError> {
-        let tracks = self.ask(|reply| Request::Lag(LagRequest::Publications(reply))).await?;
+        let tracks = self.core.call(|core| core.running_publications()).await?;
         let me = self.peer_id().to_string();
         let mut found = Vec::new();
         // An error means that the track has gone meanwhile.
