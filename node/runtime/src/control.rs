@@ -149,7 +149,7 @@ impl Outbox {
         let taken = self.messages.try_send((bytes, queued)).is_ok();
         if taken {
             self.waiting.fetch_add(length, Relaxed);
-            self.meters.on_sent(kind(message), length);
+            self.meters.on_message("out", kind(message), length);
         }
         taken
     }
@@ -239,7 +239,7 @@ async fn read_messages(
         cbor.resize(length, 0);
         stream.read_exact(&mut cbor).await?;
         let message = Control::decode(&cbor).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        meters.on_received(kind(&message), length);
+        meters.on_message("in", kind(&message), length);
         if inbox.send(FromLink { peer, connection, message: Some(message) }).await.is_err() {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Mutex, MutexGuard},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -59,7 +59,7 @@ impl EventLog {
 
     /// Records an event, and sends it to the readers.
     pub(crate) fn push(&self, now: Instant, event: Event) {
-        let mut past = self.lock();
+        let mut past = lock(&self.past);
         let view = EventView { seq: past.next, at_ms: self.ms(now), event };
         past.push(view.clone());
         // Sent under the lock, so that a new stream gets each event exactly once. Having no receiver is fine.
@@ -69,7 +69,7 @@ impl EventLog {
     /// Returns the kept events from `since` on, and a receiver of future events. If some requested events were evicted,
     /// [`Event::Missed`] comes first.
     pub(crate) fn since(&self, now: Instant, since: Since) -> (VecDeque<EventView>, broadcast::Receiver<EventView>) {
-        let past = self.lock();
+        let past = lock(&self.past);
         let events = match since {
             Since::Now => VecDeque::new(),
             Since::After(seq) if seq < past.next => past.matching(|view| view.seq > seq, Some(seq + 1)),
@@ -84,7 +84,7 @@ impl EventLog {
 
     /// The newest events for which `wanted` returns `true`, oldest first. Returns at most `most` events.
     pub(crate) fn last(&self, most: usize, wanted: impl Fn(&Event) -> bool) -> Vec<EventView> {
-        let past = self.lock();
+        let past = lock(&self.past);
         let last = past.events.iter().rev().map(|(view, _)| view).filter(|view| wanted(&view.event)).take(most);
         let mut last: Vec<EventView> = last.cloned().collect();
         last.reverse();
@@ -93,11 +93,6 @@ impl EventLog {
 
     fn ms(&self, at: Instant) -> u64 {
         banyan_proto::age_ms(at, self.started)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Past> {
-        // Nothing panics while the lock is held.
-        lock(&self.past)
     }
 }
 

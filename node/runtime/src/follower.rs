@@ -224,7 +224,7 @@ impl Follower {
         }
         let followed = self.follow.next(Instant::now(), &mut state.epochs);
         let is_lost = state.origin_lost;
-        let is_closed = state.closed.is_some();
+        let is_closed = state.is_closed;
         drop(state);
         if self.follow.take_needs_search() {
             self.shared.changed.ring();

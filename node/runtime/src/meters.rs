@@ -116,15 +116,8 @@ impl Meters {
         }
     }
 
-    pub(crate) fn on_received(&self, kind: &'static str, bytes: usize) {
-        self.on_message("in", kind, bytes);
-    }
-
-    pub(crate) fn on_sent(&self, kind: &'static str, bytes: usize) {
-        self.on_message("out", kind, bytes);
-    }
-
-    fn on_message(&self, direction: &'static str, kind: &'static str, bytes: usize) {
+    /// Counts a control message. `direction` is `in` or `out`.
+    pub(crate) fn on_message(&self, direction: &'static str, kind: &'static str, bytes: usize) {
         let labels = [("direction", direction), ("kind", kind)];
         self.messages.get_or_create(&labels).inc();
         self.bytes.get_or_create(&labels).inc_by(bytes as u64);
@@ -135,12 +128,6 @@ impl Meters {
         let bytes = i64::try_from(bytes).expect("a message is far below 4 GiB");
         self.queue.inc_by(bytes);
         Queued { bytes, queue: self.queue.clone() }
-    }
-}
-
-impl Default for Meters {
-    fn default() -> Self {
-        Self::new(Arc::default())
     }
 }
 
@@ -169,7 +156,7 @@ mod tests {
 
     #[test]
     fn bytes_wait_until_they_are_dropped() {
-        let meters = Meters::default();
+        let meters = Meters::new(Arc::default());
         let (a, b) = (meters.queued(5), meters.queued(7));
         assert!(text(&meters).contains("\nbanyan_control_queue_bytes 12\n"), "{}", text(&meters));
         drop((a, b));
@@ -178,7 +165,7 @@ mod tests {
 
     #[test]
     fn repairs_are_counted_by_cause_and_unknown_causes_together() {
-        let meters = Meters::default();
+        let meters = Meters::new(Arc::default());
         for reason in ["parent_lost", "moon phase", "parent_lost"] {
             let (track, reason) = ("t".to_owned(), reason.to_owned());
             meters.on_event(&Event::Repaired { track, reason, gap_ms: 80.0, attach_ms: 7.0 });

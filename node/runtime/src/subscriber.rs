@@ -442,15 +442,15 @@ impl Subscriber {
     /// subscriber has read an interrupted publication to its end. The interruption is known earlier, but reported only
     /// then.
     fn status_change(&mut self, stopped: bool) -> Option<Item> {
-        let (lost, closed) = {
+        let (lost, is_closed) = {
             let state = self.place.shared.lock();
-            (state.origin_lost, state.closed)
+            (state.origin_lost, state.is_closed)
         };
         let lost = lost || stopped;
         if std::mem::replace(&mut self.reported_lost, lost) != lost {
             return Some(Item::OriginLost(lost));
         }
-        closed.map(|end| self.end(end))
+        if is_closed { Some(self.end(End::Shutdown)) } else { None }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::{
     collections::VecDeque,
-    io,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -12,6 +11,8 @@ use banyan_system::{activity::Activity, writing::BATCH_BYTES};
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
+
+use super::DataError;
 
 /// The smallest and the largest size of a memory block for a parent's frames. Measured with 16 receivers at full rate,
 /// against blocks of 256 KiB: 1 MiB costs 6 % less processor time, and 64 KiB costs 8 % more.
@@ -28,17 +29,6 @@ const BLOCK_TIME_SLOW: Duration = Duration::from_secs(1);
 const SPARE_BLOCKS_MAX: usize = 20;
 /// The blocks kept for reuse are freed after this time without data.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
-
-/// Why reading a frame failed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ReadError {
-    #[error("the stream broke: {0}")]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error("the parent closed the stream")]
-    Closed,
-}
 
 /// A reader of the frames that a parent sends.
 ///
@@ -68,7 +58,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         Self { stream, activity, decoder, read, buffer, block, begun, is_largest: false, full: FullBlocks::default() }
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Frame, ReadError> {
+    pub(crate) async fn next(&mut self) -> Result<Frame, DataError> {
         loop {
             if let Some(frame) = self.ready()? {
                 return Ok(frame);
@@ -82,7 +72,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         self.decoder.decode(&mut self.buffer)
     }
 
-    async fn read_some(&mut self) -> Result<(), ReadError> {
+    async fn read_some(&mut self) -> Result<(), DataError> {
         let read = self.stream.read(&mut self.read);
         let length = if self.full.is_empty() {
             read.await?
@@ -93,7 +83,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
             return Ok(());
         };
         if length == 0 {
-            return Err(ReadError::Closed);
+            return Err(DataError::Closed);
         }
         self.activity.note();
         // The track has slowed down, so the next block will be smaller, and the kept blocks are of no use.

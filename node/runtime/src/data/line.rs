@@ -27,7 +27,7 @@ use banyan_system::{activity::Stopwatch, lock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::bell::Bell;
-use crate::{store::Ask, types::End};
+use crate::store::Ask;
 
 /// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {
@@ -225,7 +225,7 @@ impl SharedLine for Line {
 pub(crate) struct TrackState {
     pub(crate) epochs: Epochs<Arc<Line>>,
     pub(crate) origin_lost: bool,
-    pub(crate) closed: Option<End>,
+    pub(crate) is_closed: bool,
 }
 
 /// A track over all its epochs.
@@ -331,8 +331,8 @@ impl SharedTrack {
     }
 
     /// Ends the track for all subscribers.
-    pub(crate) fn close(&self, end: End) {
-        self.lock().closed.get_or_insert(end);
+    pub(crate) fn close(&self) {
+        self.lock().is_closed = true;
         self.changed.ring();
     }
 }

@@ -24,10 +24,11 @@ use banyan_system::writing::{WriteError, unless_stalled};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use frames::ReadError;
-
 /// Timeout for reading the opening message of a data stream.
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for sending the final message that releases a claim at the parent.
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Why a data stream ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataError {
@@ -62,16 +63,6 @@ impl DataError {
             Self::Pull(error) => error.is_lie(),
             Self::OtherTerms => true,
             _ => false,
-        }
-    }
-}
-
-impl From<ReadError> for DataError {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Io(error) => error.into(),
-            ReadError::Frame(error) => error.into(),
-            ReadError::Closed => Self::Closed,
         }
     }
 }
@@ -122,9 +113,6 @@ pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient:
     };
     timeout(OPENING_TIMEOUT, read).await.map_err(|_| DataError::TimedOut)?
 }
-
-/// Timeout for sending the final message that releases a claim at the parent.
-pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod pacing_tests;

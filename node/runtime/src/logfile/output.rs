@@ -55,22 +55,8 @@ pub struct OutputFile<D: Folder> {
 
 impl<D: Folder> OutputFile<D> {
     /// Opens the output `name` with its `position` file, and removes a torn end. Set `has_lines` if objects may be lines.
-    pub fn open(folder: D, name: &str, position: D::File, track: &TrackName, has_lines: bool) -> io::Result<Self> {
-        Self::open_with(folder, name, position, track, has_lines, true)
-    }
-
-    /// As [`OutputFile::open`], for an output that is known to have no rotated files. A large folder is then not listed.
-    pub fn open_unrotated(
-        folder: D,
-        name: &str,
-        position: D::File,
-        track: &TrackName,
-        has_lines: bool,
-    ) -> io::Result<Self> {
-        Self::open_with(folder, name, position, track, has_lines, false)
-    }
-
-    fn open_with(
+    /// Unless the output `may_be_rotated`, its folder, which may be large, is listed only if the output has content.
+    pub fn open(
         folder: D,
         name: &str,
         position: D::File,

@@ -145,7 +145,7 @@ impl Stored {
     pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
         let Some(data_dir) = data_dir else { return Ok(Self::default()) };
         let (store, loaded) = Store::open(data_dir)?;
-        let (writers, has_lost_writers) = match writers::read(data_dir) {
+        let (writers, has_lost_writers) = match writers::FILE.read(data_dir) {
             Ok(Some(body)) => (Some(body), false),
             // A node that stores values also writes this file, so values without it show a loss.
             Ok(None) => (None, !loaded.values.is_empty()),

@@ -10,14 +10,15 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use banyan_system::{logging, spawn_blocking, state_file::Loss};
+use banyan_system::{logging, spawn_blocking};
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{Hub, State, names::Directory, sealed::Sealed};
 
 /// The maximum number of notes, with the largest sets of levels and tags, take half of `bytes_max`.
-const FILE: Sealed = Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
+pub(super) const FILE: Sealed =
+    Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
 /// The pause after a save, for each byte of the file. The notes of a large mesh change often.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
 /// The longest time for which a slow disk delays a message that is not a last value.
@@ -26,10 +27,6 @@ const NOTE_WAIT: Duration = Duration::from_millis(100);
 const SYNCS_MAX: usize = 4;
 /// The pause after a failed save.
 const RETRY: Duration = Duration::from_secs(5);
-
-pub(super) fn read(data_dir: &Path) -> Result<Option<Vec<u8>>, Loss> {
-    FILE.read(data_dir)
-}
 
 /// Gives `topics` the notes in `body`, unless they are of another mesh. Returns the names, and the least length of `values`.
 pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8]) -> Option<(Directory, u64)> {

@@ -29,9 +29,8 @@ impl Core {
     /// Dials `peer` unless it has a direct link or is being dialled. A failure has no effect: if it raised a suspicion,
     /// two nodes would dial each other back for ever.
     pub(in crate::core) fn dial_on_trial(&mut self, peer: PeerId) {
-        let is_direct = self.links.get(&peer).is_some_and(|link| link.forwarding.is_none());
         let trials = self.dials.values().filter(|purpose| matches!(purpose, DialFor::Trial(_))).count();
-        if is_direct || self.is_dialling(peer) || trials >= TRIAL_DIALS_MAX || self.stopping {
+        if self.carries_circuits(&peer) || self.is_dialling(peer) || trials >= TRIAL_DIALS_MAX || self.stopping {
             return;
         }
         self.dial(DialFor::Trial(peer), Some(peer), self.addresses_of(&peer));

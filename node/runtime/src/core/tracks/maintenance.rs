@@ -26,7 +26,6 @@ use super::{
 use crate::{
     core::{Core, QUIET_TICK, TRACK_TICK},
     data::line::Line,
-    types::End,
 };
 
 /// How long a node keeps feeding its children an ended track after its own subscribers have left.
@@ -420,7 +419,7 @@ impl Core {
         if is_needed && self.mesh.subscribe(Instant::now(), track).is_ok() {
             self.local_track(track).leaving = false;
         } else if let Some(local) = self.tracks.remove(track) {
-            local.shared.close(End::Shutdown);
+            local.shared.close();
             // Without tracks there is no periodic work that would clear the problems of this track's durable subscribers.
             if self.tracks.is_empty() {
                 self.judge_named_subscribers(Instant::now(), true);

@@ -46,7 +46,7 @@ use crate::{
     resumable::{Publishing, Resumption},
     store::Store,
     subscriber::Subscriber,
-    types::{End, NodeError, Start},
+    types::{NodeError, Start},
 };
 
 /// Time allowed for gossip to tell every node who subscribes to a track.
@@ -465,7 +465,7 @@ impl Core {
 
     pub(super) fn close_tracks(&mut self) {
         for (track, local) in &self.tracks {
-            local.shared.close(End::Shutdown);
+            local.shared.close();
             if let Some(line) = &local.published {
                 line.shut();
                 self.publications.end(track, line);

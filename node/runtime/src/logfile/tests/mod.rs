@@ -292,7 +292,8 @@ fn an_output_has_each_line_once_whatever_comes_again() {
         let mut rng = Rng::with_seed(seed);
         let disk = Disk::default();
         let line = |id: u64| format!("{id} {}\n", "x".repeat((id.wrapping_mul(seed) % 200) as usize));
-        let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true).expect("it opens");
+        let open =
+            || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true, true).expect("it opens");
         let (mut output, mut next, mut most) = (open(), 0, 0);
         for step in (0..80).rev() {
             match if step == 0 { 0 } else { rng.u8(..10) } {
@@ -338,14 +339,15 @@ fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
     );
 
     disk.append("damaged", b"nonsense");
-    let mut output = OutputFile::open(disk.clone(), "log", disk.file("damaged"), &track(), true).expect("it opens");
+    let mut output =
+        OutputFile::open(disk.clone(), "log", disk.file("damaged"), &track(), true, true).expect("it opens");
     assert!(output.lacks_checkpoint() && output.position().is_none());
     output.append(b"2\n3\n4\n", None).expect("it is written");
     assert_eq!(disk.all(), b"1\n2\n3\nhalf\n4\n");
 
     disk.append("plain", b"logs/app 7:5\n");
-    assert!(OutputFile::open(disk.clone(), "log", disk.file("plain"), &other, true).is_err());
-    let output = OutputFile::open(disk.clone(), "log", disk.file("plain"), &track(), true).expect("it opens");
+    assert!(OutputFile::open(disk.clone(), "log", disk.file("plain"), &other, true, true).is_err());
+    let output = OutputFile::open(disk.clone(), "log", disk.file("plain"), &track(), true, true).expect("it opens");
     assert_eq!(output.position(), Some(Position::new(7, 5)));
 }
 
@@ -364,7 +366,8 @@ fn an_output_without_a_position_skips_what_it_and_its_rotated_files_end_with() {
                 disk.rotate(rng.bool(), rng.bool());
             }
         }
-        let mut output = OutputFile::open(disk.clone(), "log", disk.file("new"), &track(), true).expect("it opens");
+        let mut output =
+            OutputFile::open(disk.clone(), "log", disk.file("new"), &track(), true, true).expect("it opens");
         assert!(output.lacks_checkpoint());
         let mut next = rng.u64(..=had);
         while next <= had {
@@ -426,7 +429,7 @@ fn no_copy_of_a_damaged_position_is_overwritten() {
     for text in ["my notes\n", "my other notes\n"] {
         std::fs::write(&path, text).expect("it is written");
         let position = DiskFile::lock(&path).expect("it is free");
-        let output = OutputFile::open(log.clone(), &name, position, &track(), true).expect("it opens");
+        let output = OutputFile::open(log.clone(), &name, position, &track(), true, true).expect("it opens");
         assert_eq!(std::fs::read_to_string(output.damaged_copy().expect("it is told")).expect("it is there"), text);
     }
     assert_eq!(std::fs::read_to_string(path.with_extension("damaged")).expect("it is there"), "my notes\n");
@@ -507,7 +510,8 @@ fn after_a_fork_an_output_gets_every_new_line_and_no_unique_one_twice() {
         // The durable subscriber has read on past the reused ids, and may have been killed with lines after its position.
         let had: Vec<_> = old.iter().chain(new.iter().skip(old.len()).take(rng.usize(..9))).cloned().collect();
         let noted = rng.usize(confirmed.max(3)..=had.len());
-        let open = || OutputFile::open(sink.clone(), "log", sink.file("position"), &track(), true).expect("it opens");
+        let open =
+            || OutputFile::open(sink.clone(), "log", sink.file("position"), &track(), true, true).expect("it opens");
         let mut output = open();
         output.append(&had[..noted].concat(), Some(Position::new(7, noted as u64))).expect("it is written");
         output.note().expect("it is noted");
@@ -553,7 +557,7 @@ fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
     let (inode, end) = (disk.file("log").about().expect("it is open").id.inode, Print::new(2, b"1\n"));
     let (mut notes, _) = checkpoint_file::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
     notes.save(&serde_json::json!({ "position": "7:1", "inode": inode, "end": end })).expect("it is noted");
-    let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true).expect("it opens");
+    let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true, true).expect("it opens");
     let mut output = open();
     assert_eq!((output.position(), output.digest()), (Some(Position::new(7, 1)), None));
     let digest = "7:1:2:345".parse().expect("valid");
