@@ -1,6 +1,7 @@
 //! A local publisher's side of a track.
 
 use std::{
+    mem::DropGuard,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -86,17 +87,6 @@ enum Ending {
     Interrupted,
 }
 
-/// A guard that stops the stopwatch of the publisher's wait when dropped.
-struct WaitGuard<'a>(&'a Line);
-
-impl Drop for WaitGuard<'_> {
-    fn drop(&mut self) {
-        if self.0.held.is_running() {
-            self.0.held.stop(Instant::now());
-        }
-    }
-}
-
 impl Publisher {
     pub(crate) fn new(
         track: TrackName,
@@ -176,7 +166,12 @@ impl Publisher {
         if self.is_stored {
             self.wait_for_follower().await?;
         }
-        let _held = WaitGuard(&self.line);
+        // The wait also ends if this call is cancelled.
+        let _held = DropGuard::new(&self.line.held, |held| {
+            if held.is_running() {
+                held.stop(Instant::now());
+            }
+        });
         loop {
             let times = self.line.acks.times();
             self.check()?;

@@ -4,6 +4,7 @@
 //! `tokio::sync::watch` would take nine locks and counters each time.
 
 use std::{
+    mem::DropGuard,
     pin::pin,
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
 };
@@ -39,28 +40,15 @@ impl Bell {
         if self.times() != times {
             return;
         }
-        let _waiting = Waiting::new(&self.waiting);
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        let _waiting = DropGuard::new(&self.waiting, |waiting| {
+            waiting.fetch_sub(1, Ordering::SeqCst);
+        });
         let mut notified = pin!(self.notify.notified());
         notified.as_mut().enable();
         if self.times() == times {
             notified.await;
         }
-    }
-}
-
-/// A guard that counts one waiting task.
-struct Waiting<'a>(&'a AtomicUsize);
-
-impl<'a> Waiting<'a> {
-    fn new(waiting: &'a AtomicUsize) -> Self {
-        waiting.fetch_add(1, Ordering::SeqCst);
-        Self(waiting)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::{
     fmt,
+    mem::DropGuard,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -121,9 +122,9 @@ impl Line {
     }
 
     /// Registers a child to be notified of new objects, until the returned guard is dropped.
-    pub(crate) fn offer_to(&self, feeder: Arc<dyn Offer>) -> Offered<'_> {
+    pub(crate) fn offer_to(&self, feeder: Arc<dyn Offer>) -> impl Send {
         self.feeders().push(Arc::clone(&feeder));
-        Offered { line: self, feeder }
+        DropGuard::new(feeder, |feeder| self.feeders().retain(|other| !Arc::ptr_eq(other, &feeder)))
     }
 
     /// Records that another origin has taken over the track or that the publication has forked, and wakes the publisher.
@@ -181,19 +182,6 @@ impl Line {
 
     pub(crate) fn is_taken_over(&self) -> bool {
         self.taken_over.load(Ordering::Relaxed)
-    }
-}
-
-/// A guard that unregisters a child when dropped; see [`Line::offer_to`].
-#[derive(Debug)]
-pub(crate) struct Offered<'a> {
-    line: &'a Line,
-    feeder: Arc<dyn Offer>,
-}
-
-impl Drop for Offered<'_> {
-    fn drop(&mut self) {
-        self.line.feeders().retain(|feeder| !Arc::ptr_eq(feeder, &self.feeder));
     }
 }
 

@@ -100,8 +100,7 @@ impl StreamHandle {
         }
         let _turn = self.notifiers.sending.lock().await;
         loop {
-            let mut writable = std::pin::pin!(self.notifiers.writable.notified());
-            writable.as_mut().enable();
+            let writable = self.notifiers.writable.notified();
             match push() {
                 Err(TrySendError::Backpressure) => writable.await,
                 done => return done,
@@ -146,8 +145,7 @@ impl StreamHandle {
             return done;
         }
         loop {
-            let mut readable = std::pin::pin!(self.notifiers.readable.notified());
-            readable.as_mut().enable();
+            let readable = self.notifiers.readable.notified();
             match pop() {
                 Some(done) => return done,
                 None => readable.await,

@@ -99,8 +99,7 @@ impl Session {
     pub(crate) async fn open(self: &Arc<Self>, id: StreamId, config: StreamConfig) -> Result<StreamHandle, OpenError> {
         let open = async {
             loop {
-                let mut gone = std::pin::pin!(self.gone.notified());
-                gone.as_mut().enable();
+                let gone = self.gone.notified();
                 match self.act(|link| link.open(Instant::now(), id, config)) {
                     Err(OpenError::Closing) => gone.await,
                     done => return done,
@@ -119,8 +118,7 @@ impl Session {
             return Err(TrySendError::NotConnected);
         }
         loop {
-            let mut gone = std::pin::pin!(self.gone.notified());
-            gone.as_mut().enable();
+            let gone = self.gone.notified();
             let (there, connected) = self.act(|link| (link.stats(key).is_some(), link.is_connected()));
             // An acknowledged close has succeeded, even if the connection broke afterwards.
             if !there {
@@ -180,8 +178,7 @@ impl Incoming {
 
     pub(crate) async fn accept(&self) -> Result<StreamHandle, NodeError> {
         loop {
-            let mut bell = std::pin::pin!(self.bell.notified());
-            bell.as_mut().enable();
+            let bell = self.bell.notified();
             if let Some(stream) = self.take() {
                 return Ok(stream);
             }
