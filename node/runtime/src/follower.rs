@@ -149,19 +149,19 @@ impl Follower {
     /// As [`Follower::next`], without copying an object.
     pub async fn take_next(&mut self) -> Result<Taken<Followed>, NodeError> {
         loop {
-            let changed = self.shared.changed.times();
-            let watched = self.follow.line().map(|line| (Arc::clone(line), line.data.times()));
+            let changed = self.shared.changed.count();
+            let watched = self.follow.line().map(|line| (Arc::clone(line), line.data.count()));
             if let Some(followed) = self.take_ready()? {
                 return Ok(followed);
             }
             match (self.follow.line(), watched) {
                 (Some(line), Some((watched, data))) if Arc::ptr_eq(line, &watched) => tokio::select! {
-                    () = line.data.rung_since(data) => {}
-                    () = self.shared.changed.rung_since(changed) => {}
+                    () = line.data.changed_since(data) => {}
+                    () = self.shared.changed.changed_since(changed) => {}
                 },
                 // The subscriber has just opened the line: loop again to read its notifier's count before waiting.
                 (Some(_), _) => {}
-                (None, _) => self.shared.changed.rung_since(changed).await,
+                (None, _) => self.shared.changed.changed_since(changed).await,
             }
         }
     }
@@ -176,11 +176,11 @@ impl Follower {
         let shared = Arc::clone(&self.shared);
         async move {
             loop {
-                let changed = shared.changed.times();
+                let changed = shared.changed.count();
                 if shared.line().is_some() {
                     return;
                 }
-                shared.changed.rung_since(changed).await;
+                shared.changed.changed_since(changed).await;
             }
         }
     }
@@ -194,7 +194,7 @@ impl Follower {
     /// subscriber's lag, and raises a problem before the subscriber loses objects.
     pub fn set_name(&mut self, name: Label) {
         self.shared.lock().epochs.set_name(self.follow.place(), name);
-        self.shared.changed.ring();
+        self.shared.changed.notify();
     }
 
     /// A handle by which the subscriber reports how many objects have reached their destination.
@@ -227,7 +227,7 @@ impl Follower {
         let is_closed = state.is_closed;
         drop(state);
         if self.follow.take_needs_search() {
-            self.shared.changed.ring();
+            self.shared.changed.notify();
         }
         match followed {
             Some(followed) => Ok(Some(self.record(followed))),
@@ -293,13 +293,13 @@ impl WrittenPosition {
     /// Records that everything before `position` is written.
     pub fn set(&self, position: Position) {
         self.shared.lock().epochs.set_written(self.place, position);
-        self.shared.changed.ring();
+        self.shared.changed.notify();
     }
 }
 
 impl Drop for Follower {
     fn drop(&mut self) {
         self.follow.part(Instant::now(), &mut self.shared.lock().epochs);
-        self.shared.changed.ring();
+        self.shared.changed.notify();
     }
 }

@@ -134,11 +134,11 @@ impl Publisher {
         let (line, track) = (Arc::clone(&self.line), self.track.clone());
         async move {
             loop {
-                let times = line.followed.times();
+                let seen = line.followed.count();
                 if line.is_taken_over() {
                     return NodeError::TakenOver(track);
                 }
-                line.followed.rung_since(times).await;
+                line.followed.changed_since(seen).await;
             }
         }
     }
@@ -173,14 +173,14 @@ impl Publisher {
             }
         });
         loop {
-            let times = self.line.acks.times();
+            let seen = self.line.acks.count();
             self.check()?;
             if let Some(id) = self.try_publish(&payload, mark) {
                 return Ok(id);
             }
             self.line.held.start(Instant::now());
             // Time out and check again, because the send window can grow without an acknowledgement.
-            let _ = timeout(RECHECK_INTERVAL, self.line.acks.rung_since(times)).await;
+            let _ = timeout(RECHECK_INTERVAL, self.line.acks.changed_since(seen)).await;
         }
     }
 
@@ -188,14 +188,14 @@ impl Publisher {
     /// link is at fault.
     async fn wait_for_follower(&self) -> Result<(), NodeError> {
         loop {
-            let times = self.line.followed.times();
+            let seen = self.line.followed.count();
             let is_unread = self.line.lock().awaits_follower();
             self.line.set_unread(is_unread);
             if !is_unread {
                 return Ok(());
             }
             self.check()?;
-            let _ = timeout(RECHECK_INTERVAL, self.line.followed.rung_since(times)).await;
+            let _ = timeout(RECHECK_INTERVAL, self.line.followed.changed_since(seen)).await;
         }
     }
 

@@ -48,7 +48,7 @@ impl Store {
     /// The id from which the store is to read next; `None` if another store has replaced this one.
     pub async fn wanted(&mut self) -> Option<u64> {
         while self.round.is_empty() {
-            let (data, opened) = (self.line.data.times(), self.line.opened.times());
+            let (data, opened) = (self.line.data.count(), self.line.opened.count());
             let (borrowers, is_behind) = {
                 let track = self.line.lock();
                 (track.borrowers(), track.has_reader_behind())
@@ -58,14 +58,14 @@ impl Store {
                 self.round.push_back((id, Requester::Fetch(reply)));
             }
             let is_busy = async {
-                self.line.data.rung_since(data).await;
+                self.line.data.changed_since(data).await;
                 sleep(LOOK_INTERVALS.1).await;
             };
             if self.round.is_empty() {
                 tokio::select! {
                     ask = self.asks.recv() => self.round.push_back(ask.map(|(id, reply)| (id, Requester::Fetch(reply)))?),
                     () = sleep(LOOK_INTERVALS.0), if is_behind => {}
-                    () = self.line.opened.rung_since(opened) => {}
+                    () = self.line.opened.changed_since(opened) => {}
                     () = is_busy => {}
                 }
             }

@@ -230,20 +230,20 @@ impl Subscriber {
             if let Some(end) = self.ended {
                 return Taken::Other(Item::End(end));
             }
-            let changed = self.place.shared.changed.times();
-            let data = self.current.as_ref().map(|(line, _)| line.data.times());
+            let changed = self.place.shared.changed.count();
+            let data = self.current.as_ref().map(|(line, _)| line.data.count());
             if let Some(item) = self.step() {
                 return item;
             }
             match (&self.current, data) {
                 (Some((line, _)), Some(data)) => tokio::select! {
-                    () = line.data.rung_since(data) => {}
-                    () = self.place.shared.changed.rung_since(changed) => {}
+                    () = line.data.changed_since(data) => {}
+                    () = self.place.shared.changed.changed_since(changed) => {}
                     () = self.pause_timeout() => {}
                 },
                 // `step` has just opened the line: loop again to read its notifier's count before waiting.
                 (Some(_), None) => {}
-                (None, _) => self.place.shared.changed.rung_since(changed).await,
+                (None, _) => self.place.shared.changed.changed_since(changed).await,
             }
         }
     }
@@ -457,7 +457,7 @@ impl Subscriber {
 impl Drop for Place {
     fn drop(&mut self) {
         self.shared.lock().epochs.part(Instant::now(), self.id);
-        self.shared.changed.ring();
+        self.shared.changed.notify();
     }
 }
 

@@ -51,7 +51,7 @@ impl Child {
             }
             feed
         };
-        line.opened.ring();
+        line.opened.notify();
         let reader = Reader { line, name: feed.reader(), hold: true };
         Self { feed, reader }
     }
@@ -124,7 +124,7 @@ async fn write_frames(
         // Under load, yielding to other tasks lets more objects accumulate for one write. On a quiet track the delay is
         // harmless, because the task that appends an object writes it directly.
         yield_now().await;
-        let times = feeder.bell.times();
+        let seen = feeder.wake.count();
         let rate_max = sent.rate_max().map(|rate| rate.max(PACED_BYTES_MIN));
         let budget_bytes = match (&yields, rate_max) {
             (Some(pace), _) => pace.batch_bytes(),
@@ -145,7 +145,7 @@ async fn write_frames(
                 }
                 while !unless_stalled(poll_fn(|cx| feeder.poll_send(cx))).await? {}
             }
-            Fill::None => feeder.bell.rung_since(times).await,
+            Fill::None => feeder.wake.changed_since(seen).await,
             Fill::CutOff => return Err(DataError::ChildCutOff),
         }
     }
@@ -177,7 +177,7 @@ async fn read_acks(
                 feed::take_ack(Instant::now(), track, reader, &frame).map(|()| was_held)
             })?;
             if was_held {
-                feeder.bell.ring();
+                feeder.wake.notify();
             }
         }
     }

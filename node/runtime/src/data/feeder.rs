@@ -31,7 +31,7 @@ use banyan_system::{
 use futures::AsyncWrite;
 
 use super::{
-    bell::Bell,
+    event_count::EventCount,
     line::{Line, Offer},
 };
 
@@ -108,7 +108,7 @@ const PREALLOCATE_ABOVE_BYTES: usize = BATCH_BYTES / 4;
 pub(crate) struct Feeder<S> {
     sending: Mutex<Sending<S>>,
     /// Wakes the child's task when there is something to send.
-    pub(crate) bell: Bell,
+    pub(crate) wake: EventCount,
 }
 
 struct Sending<S> {
@@ -160,7 +160,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
             sent,
             pace,
         };
-        Self { sending: Mutex::new(sending), bell: Bell::default() }
+        Self { sending: Mutex::new(sending), wake: EventCount::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Sending<S>> {
@@ -223,7 +223,7 @@ impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
             }
         });
         if !done {
-            self.bell.ring();
+            self.wake.notify();
         }
     }
 }
@@ -259,7 +259,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         });
         drop(track);
         if filled.acked {
-            line.acks.ring();
+            line.acks.notify();
         }
         let bytes = batch.len();
         // For the estimate of the uplink, waiting for an acknowledgement counts as being blocked, like a full socket.

@@ -27,7 +27,7 @@ use banyan_proto::{
 use banyan_system::{activity::Stopwatch, lock};
 use tokio::sync::{mpsc, oneshot};
 
-use super::bell::Bell;
+use super::event_count::EventCount;
 use crate::store::Ask;
 
 /// A child that can be notified of new objects.
@@ -49,22 +49,22 @@ pub(crate) struct Line {
     /// At the origin: whether objects wait in the publisher's store for a durable subscriber.
     unread: AtomicBool,
     /// Notifies such a publisher when a durable subscriber has advanced, or the publication is taken over.
-    pub(crate) followed: Bell,
+    pub(crate) followed: EventCount,
     /// At the origin: the request channel to the publisher's store.
     store: Mutex<Option<mpsc::Sender<Ask>>>,
     /// Notifies that store when a reader was added, which may need it.
-    pub(crate) opened: Bell,
+    pub(crate) opened: EventCount,
     /// At the origin: when the publisher ended the publication.
     pub(crate) ended: OnceLock<Instant>,
     /// In tests: whether the data sent to children is falsified.
     #[cfg(test)]
     pub(crate) lies: AtomicBool,
     /// Notifies local subscribers when there is something new to read.
-    pub(crate) data: Bell,
+    pub(crate) data: EventCount,
     /// The writers to the children, which are notified of new frames.
     feeders: Mutex<Vec<Arc<dyn Offer>>>,
     /// Notifies when readers have consumed something.
-    pub(crate) acks: Bell,
+    pub(crate) acks: EventCount,
     /// Measures the time during which the publisher is blocked by its readers.
     pub(crate) held: Stopwatch,
 }
@@ -79,15 +79,15 @@ impl Line {
             delivered: AtomicBool::new(false),
             detached: AtomicBool::new(false),
             unread: AtomicBool::new(false),
-            followed: Bell::default(),
+            followed: EventCount::default(),
             store: Mutex::default(),
-            opened: Bell::default(),
+            opened: EventCount::default(),
             ended: OnceLock::new(),
             #[cfg(test)]
             lies: AtomicBool::new(false),
-            data: Bell::default(),
+            data: EventCount::default(),
             feeders: Mutex::default(),
-            acks: Bell::default(),
+            acks: EventCount::default(),
             held: Stopwatch::default(),
         }
     }
@@ -104,7 +104,7 @@ impl Line {
         let moved = track.acked() != before;
         drop(track);
         if moved {
-            self.acks.ring();
+            self.acks.notify();
         }
         result
     }
@@ -114,7 +114,7 @@ impl Line {
         for feeder in self.feeders().iter() {
             feeder.offer(now, self);
         }
-        self.data.ring();
+        self.data.notify();
     }
 
     fn feeders(&self) -> MutexGuard<'_, Vec<Arc<dyn Offer>>> {
@@ -130,14 +130,14 @@ impl Line {
     /// Records that another origin has taken over the track or that the publication has forked, and wakes the publisher.
     pub(crate) fn take_over(&self) {
         self.taken_over.store(true, Ordering::Relaxed);
-        self.followed.ring();
-        self.acks.ring();
+        self.followed.notify();
+        self.acks.notify();
     }
 
     /// Records that the node is shutting down, and wakes the publisher.
     pub(crate) fn shut(&self) {
         self.shut.store(true, Ordering::Relaxed);
-        self.acks.ring();
+        self.acks.notify();
     }
 
     /// Records that no receiver waits for this publication any more, so a stopping node need not wait to deliver it.
@@ -196,7 +196,7 @@ impl SharedLine for Line {
 
     fn open(&self, now: Instant, start: Start) -> ReaderId {
         let (reader, _) = self.lock().open_reader(now, ReaderKind::Local, start);
-        self.opened.ring();
+        self.opened.notify();
         reader
     }
 
@@ -224,12 +224,12 @@ pub(crate) struct SharedTrack {
     /// It has a lock of its own, because gaps are found while a line is locked.
     losses: Mutex<Losses>,
     /// Notifies when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
-    pub(crate) changed: Bell,
+    pub(crate) changed: EventCount,
 }
 
 impl SharedTrack {
     pub(crate) fn new(name: TrackName) -> Self {
-        Self { name, state: Mutex::default(), losses: Mutex::default(), changed: Bell::default() }
+        Self { name, state: Mutex::default(), losses: Mutex::default(), changed: EventCount::default() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, TrackState> {
@@ -252,7 +252,7 @@ impl SharedTrack {
     /// Records that this node or one of its subscribers misses the objects `from..to`. The core task reports them.
     pub(crate) fn note_gap(&self, epoch: u64, from: u64, to: u64) {
         if self.losses().add(epoch, from, to) {
-            self.changed.ring();
+            self.changed.notify();
         }
     }
 
@@ -306,7 +306,7 @@ impl SharedTrack {
     fn on_begun(&self, mut state: MutexGuard<'_, TrackState>) {
         state.origin_lost = false;
         drop(state);
-        self.changed.ring();
+        self.changed.notify();
     }
 
     /// Sets whether the origin is gone, and tells the subscribers.
@@ -314,13 +314,13 @@ impl SharedTrack {
         let mut state = self.lock();
         if std::mem::replace(&mut state.origin_lost, lost) != lost {
             drop(state);
-            self.changed.ring();
+            self.changed.notify();
         }
     }
 
     /// Ends the track for all subscribers.
     pub(crate) fn close(&self) {
         self.lock().is_closed = true;
-        self.changed.ring();
+        self.changed.notify();
     }
 }

@@ -3,7 +3,7 @@
 //! The child opens the stream and sends the *opening*: a message with the track, its ticket and the start position. The
 //! parent responds with frames (see [`banyan_proto::relay::frame`]), which the child acknowledges.
 
-pub(super) mod bell;
+pub(super) mod event_count;
 pub(super) mod feed;
 pub(super) mod feeder;
 pub(super) mod fetch;

@@ -234,7 +234,7 @@ async fn write_acks(
     // On a live track: the earliest time of the next acknowledgement, and whether one is pending.
     let (mut live_ack_at, mut has_received) = (Instant::now(), false);
     loop {
-        let times = line.acks.times();
+        let seen = line.acks.count();
         let (step, settled) = {
             let track = line.lock();
             let settled = leaving.is_some_and(|(until, _)| track.has_consumed(until));
@@ -259,7 +259,7 @@ async fn write_acks(
         }
         let wake = due.into_iter().chain(over).min();
         tokio::select! {
-            () = line.acks.rung_since(times) => {}
+            () = line.acks.changed_since(seen) => {}
             () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => {}
             () = signals.received.notified(), if !has_received => has_received = true,
             () = sleep_until(live_ack_at.into()), if has_received => {

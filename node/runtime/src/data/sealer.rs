@@ -10,7 +10,7 @@ use banyan_gossip::Keys;
 use banyan_proto::relay::seal::{Pace, Scope};
 use tokio::time::sleep_until;
 
-use super::{bell::Bell, line::Line};
+use super::{event_count::EventCount, line::Line};
 
 /// Signs the objects of one publication, one seal for each group of objects.
 pub(crate) struct Sealer {
@@ -22,7 +22,7 @@ pub(crate) struct Sealer {
     /// Set once the publisher is done: whether the publication was interrupted rather than finished.
     closed: OnceLock<bool>,
     /// Notifies when objects are waiting to be sealed, or the sealer is closed.
-    published: Bell,
+    published: EventCount,
 }
 
 impl std::fmt::Debug for Sealer {
@@ -43,14 +43,14 @@ impl Sealer {
     /// Notes a published object, and seals the group if that is due.
     pub(crate) fn published(&self, now: Instant) {
         if self.seal_due(now, false).is_some() {
-            self.published.ring();
+            self.published.notify();
         }
     }
 
     /// Seals the remaining objects. If the track was finished or interrupted, also seals its end.
     pub(crate) fn close(&self, interrupted: bool) {
         self.closed.get_or_init(|| interrupted);
-        self.published.ring();
+        self.published.notify();
     }
 
     /// Seals the objects that are due, or all objects if `is_closed`. Returns when the rest is due; `None` if none remains.
@@ -97,7 +97,7 @@ impl Sealer {
 
 async fn run(sealer: Arc<Sealer>) {
     loop {
-        let times = sealer.published.times();
+        let seen = sealer.published.count();
         // The publisher may publish and close on another thread during this round. So only a round that began after the
         // close is the last one.
         let closed = sealer.closed.get().copied();
@@ -106,11 +106,11 @@ async fn run(sealer: Arc<Sealer>) {
             sealer.seal_end(Instant::now(), interrupted);
         }
         sealer.line.announce(Instant::now());
-        sealer.line.acks.ring();
+        sealer.line.acks.notify();
         match due {
             Some(due) => sleep_until(due.into()).await,
             None if closed.is_some() => return,
-            None => sealer.published.rung_since(times).await,
+            None => sealer.published.changed_since(seen).await,
         }
     }
 }
@@ -180,7 +180,7 @@ mod tests {
     /// Publishes an object whose seal is left to the task.
     fn publish_unsealed(sealer: &Sealer) {
         sealer.line.lock().publish(Instant::now(), b"object");
-        sealer.published.ring();
+        sealer.published.notify();
     }
 
     #[tokio::test]

@@ -78,11 +78,11 @@ async fn fed(
     let feeding = tokio::spawn(feed(child, up, activity, Arc::default(), SharedPace::new(Instant::now()), false));
     opened.await.expect("the stream works");
     loop {
-        let times = line.acks.times();
+        let seen = line.acks.count();
         if line.lock().acked() >= 3 {
             break;
         }
-        line.acks.rung_since(times).await;
+        line.acks.changed_since(seen).await;
     }
     end(leave, &pulling);
     for _ in 0..100 {

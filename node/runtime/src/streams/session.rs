@@ -147,7 +147,7 @@ impl Session {
 pub(crate) struct Incoming {
     /// The queued sessions. Each session is listed at most once.
     sessions: Mutex<VecDeque<Weak<Session>>>,
-    bell: Notify,
+    arrived: Notify,
     closed: AtomicBool,
 }
 
@@ -156,13 +156,13 @@ impl Incoming {
         let mut sessions = lock(&self.sessions);
         sessions.retain(|session| session.strong_count() > 0);
         sessions.push_back(Arc::downgrade(session));
-        self.bell.notify_waiters();
+        self.arrived.notify_waiters();
     }
 
     /// Makes pending and future calls of `accept` fail once the queue is empty. Called at shutdown.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
-        self.bell.notify_waiters();
+        self.arrived.notify_waiters();
     }
 
     fn take(&self) -> Option<StreamHandle> {
@@ -178,14 +178,14 @@ impl Incoming {
 
     pub(crate) async fn accept(&self) -> Result<StreamHandle, NodeError> {
         loop {
-            let bell = self.bell.notified();
+            let arrived = self.arrived.notified();
             if let Some(stream) = self.take() {
                 return Ok(stream);
             }
             if self.closed.load(Ordering::Relaxed) {
                 return Err(NodeError::Shutdown);
             }
-            bell.await;
+            arrived.await;
         }
     }
 }

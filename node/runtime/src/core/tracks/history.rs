@@ -54,7 +54,7 @@ impl Core {
         replica.recall((now, now_ms()), &self.mesh, (track, &mut shared.lock().epochs), self.publications.register());
         let tended = replica.advance(now, &mut self.mesh, track, &mut shared.lock().epochs);
         if tended.has_news {
-            shared.changed.ring();
+            shared.changed.notify();
         }
         let may_report = local.history.losses_reported.is_none_or(|at| now >= at + LOSS_REPORT_INTERVAL);
         if let Some(fetch) = tended.fetch {
@@ -97,7 +97,7 @@ impl Core {
             return answer(&mut Replica::default(), &mut Epochs::default());
         };
         answer(&mut local.history.replica, &mut local.shared.lock().epochs);
-        local.shared.changed.ring();
+        local.shared.changed.notify();
         self.tend_history(now, track);
         self.leave_if_handed_over();
     }
@@ -145,7 +145,7 @@ impl Core {
         let Some(local) = self.tracks.get_mut(track) else { return };
         let new_line = |epoch, track| Arc::new(Line::new(epoch, track));
         local.history.replica.on_fetched(now, &mut local.shared.lock().epochs, fetch, (self.track_config, new_line));
-        local.shared.changed.ring();
+        local.shared.changed.notify();
         if let Some(line) = local.shared.line() {
             line.announce(now);
         }

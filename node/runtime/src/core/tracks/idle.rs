@@ -27,7 +27,7 @@ impl IdleState {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack) -> Self {
         // Read the change counter before the line. If a new epoch begins in between, it then shows up as a change.
-        let changes = shared.changed.times();
+        let changes = shared.changed.count();
         let line = shared.line();
         let until =
             now + now.saturating_duration_since(silent_since).clamp(IDLE_VISIT_INTERVAL.0, IDLE_VISIT_INTERVAL.1);
@@ -41,11 +41,11 @@ impl IdleState {
 
     /// Whether the track is still idle: no visit is due, and the track has not changed.
     pub(super) fn is_still_idle(&self, now: Instant, shared: &SharedTrack) -> bool {
-        now < self.until && shared.changed.times() + signals(self.line.as_deref()) == self.signals
+        now < self.until && shared.changed.count() + signals(self.line.as_deref()) == self.signals
     }
 }
 
 /// The total number of data and acknowledgement notifications on `line`.
 fn signals(line: Option<&Line>) -> u64 {
-    line.map_or(0, |line| line.data.times() + line.acks.times())
+    line.map_or(0, |line| line.data.count() + line.acks.count())
 }

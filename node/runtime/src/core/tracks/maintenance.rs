@@ -202,7 +202,7 @@ impl Core {
             drop(state);
             if news {
                 line.announce(now);
-                line.acks.ring();
+                line.acks.notify();
             }
             // Report the ring's bounds only if the ring belongs to the epoch that the tree follows now.
             let followed =

@@ -212,7 +212,7 @@ impl Core {
         }
         followers.set_needed(now, track, line);
         if line.is_unread() {
-            line.followed.ring();
+            line.followed.notify();
         }
     }
 

@@ -308,7 +308,7 @@ impl Core {
         local.feeds.insert((child, ticket), feeding);
         line.lock().set_path(local.has_remote_child(), levels);
         // The publisher may have waited for its first child.
-        line.acks.ring();
+        line.acks.notify();
     }
 
     /// Sets whether a child is deferred. On a live track, a deferred child is sent nothing while another child is behind.

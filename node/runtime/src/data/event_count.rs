@@ -1,6 +1,6 @@
 //! An event count: a notifier for tasks that wait for a change. It costs almost nothing while no task waits.
 //!
-//! It rings (notifies) for every object and every acknowledgement, mostly while the interested tasks are busy anyway.
+//! It is notified for every object and every acknowledgement, mostly while the interested tasks are busy anyway.
 //! `tokio::sync::watch` would take nine locks and counters each time.
 
 use std::{
@@ -11,33 +11,33 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// The notifier. To miss no change, read [`Bell::times`] before checking the state that it guards.
+/// The notifier. To miss no change, read [`EventCount::count`] before checking the state that it guards.
 #[derive(Debug, Default)]
-pub(crate) struct Bell {
-    times: AtomicU64,
+pub(crate) struct EventCount {
+    count: AtomicU64,
     waiting: AtomicUsize,
     notify: Notify,
 }
 
-impl Bell {
+impl EventCount {
     /// Wakes all waiting tasks.
-    pub(crate) fn ring(&self) {
-        // No wake-up is lost, because a waiter increments `waiting` before it reads `times`. Either the waiter sees the
-        // new `times`, or the load below sees the new `waiting`.
-        self.times.fetch_add(1, Ordering::SeqCst);
+    pub(crate) fn notify(&self) {
+        // No wake-up is lost, because a waiter increments `waiting` before it reads `count`. Either the waiter sees the
+        // new `count`, or the load below sees the new `waiting`.
+        self.count.fetch_add(1, Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.notify.notify_waiters();
         }
     }
 
     /// The number of notifications so far.
-    pub(crate) fn times(&self) -> u64 {
-        self.times.load(Ordering::SeqCst)
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Ordering::SeqCst)
     }
 
-    /// Waits until the number of notifications exceeds `times`. Cancel-safe.
-    pub(crate) async fn rung_since(&self, times: u64) {
-        if self.times() != times {
+    /// Waits until the number of notifications exceeds `seen`. Cancel-safe.
+    pub(crate) async fn changed_since(&self, seen: u64) {
+        if self.count() != seen {
             return;
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);
@@ -46,7 +46,7 @@ impl Bell {
         });
         let mut notified = pin!(self.notify.notified());
         notified.as_mut().enable();
-        if self.times() == times {
+        if self.count() == seen {
             notified.await;
         }
     }
@@ -60,24 +60,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_ring_before_the_wait_ends_it_at_once() {
-        let bell = Bell::default();
-        let times = bell.times();
-        bell.ring();
-        bell.rung_since(times).await;
-        assert_eq!(bell.waiting.load(Ordering::SeqCst), 0);
+        let event = EventCount::default();
+        let seen = event.count();
+        event.notify();
+        event.changed_since(seen).await;
+        assert_eq!(event.waiting.load(Ordering::SeqCst), 0);
     }
 
     /// Two tasks on two threads ring for each other, each only when it was rung for.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn no_ring_is_missed() {
         const ROUNDS: u64 = 20_000;
-        let bells = Arc::new([Bell::default(), Bell::default()]);
+        let bells = Arc::new([EventCount::default(), EventCount::default()]);
         let play = |mine: usize| {
             let bells = Arc::clone(&bells);
             tokio::spawn(async move {
                 for round in 0..ROUNDS {
-                    bells[1 - mine].ring();
-                    bells[mine].rung_since(round).await;
+                    bells[1 - mine].notify();
+                    bells[mine].changed_since(round).await;
                 }
             })
         };
