@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     logfile::{
-        FileId, Print,
+        FileId, Fingerprint,
         journal::{Journal, Publication, Role, Stretch},
     },
     state::members::SavedMembers,
@@ -35,9 +35,9 @@ pub(crate) struct Position {
 struct StoredStretch {
     lines: u64,
     inode: u64,
-    head: Print,
+    head: Fingerprint,
     start: u64,
-    end: Print,
+    end: Fingerprint,
     joins: bool,
 }
 

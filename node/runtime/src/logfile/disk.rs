@@ -10,7 +10,7 @@ use std::{
 use banyan_system::platform::files::{identity, open_plain, private};
 use flate2::read::MultiGzDecoder;
 
-use super::{About, File, FileId, Folder, hash, names};
+use super::{File, FileId, FileStat, Folder, hash, names};
 
 /// A folder on the disk.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ impl DiskFolder {
         let file = regular(options.read(true).create(true).open(&path)?)?;
         // Not every system can sync a folder.
         let _ = fs::File::open(&self.0).and_then(|folder| folder.sync_all());
-        Ok(DiskFile { file, path, is_own: true, packed: None })
+        Ok(DiskFile { file, path, is_own: true, gzip: None })
     }
 }
 
@@ -63,8 +63,8 @@ impl Folder for DiskFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => regular(file?)?,
         };
-        let packed = if names::is_packed(name) { Some(Packed::new(&file)?) } else { None };
-        Ok(Some(DiskFile { file, path, is_own: false, packed }))
+        let gzip = if names::is_gzip(name) { Some(GzipReader::new(&file)?) } else { None };
+        Ok(Some(DiskFile { file, path, is_own: false, gzip }))
     }
 
     fn create(&self, name: &str) -> io::Result<DiskFile> {
@@ -72,7 +72,7 @@ impl Folder for DiskFolder {
         self.open_lasting(name, private().append(cfg!(unix)))
     }
 
-    fn about(&self, name: &str) -> io::Result<Option<About>> {
+    fn about(&self, name: &str) -> io::Result<Option<FileStat>> {
         match self.0.join(name).metadata() {
             Ok(metadata) if metadata.is_file() => Ok(Some(about(&metadata))),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -102,7 +102,7 @@ pub struct DiskFile {
     path: PathBuf,
     /// Whether the file is open for writing.
     is_own: bool,
-    packed: Option<Packed>,
+    gzip: Option<GzipReader>,
 }
 
 impl DiskFile {
@@ -129,8 +129,8 @@ impl Drop for DiskFile {
 
 impl File for DiskFile {
     fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        if let Some(packed) = &mut self.packed {
-            return packed.read_at(&self.file, offset, length);
+        if let Some(gzip) = &mut self.gzip {
+            return gzip.read_at(&self.file, offset, length);
         }
         // With the buffer reserved, one system call reads everything, so a truncation cannot fall between two partial reads.
         let rest = self.file.metadata()?.len().saturating_sub(offset).min(length as u64);
@@ -159,7 +159,7 @@ impl File for DiskFile {
         }
     }
 
-    fn about(&self) -> io::Result<About> {
+    fn about(&self) -> io::Result<FileStat> {
         Ok(about(&self.file.metadata()?))
     }
 
@@ -184,14 +184,14 @@ pub fn keep_damaged(path: &Path, bytes: &[u8]) -> io::Result<PathBuf> {
 
 /// The reader of a gzip file. Going back by more than the last read means decompressing from the start.
 #[derive(Debug)]
-struct Packed {
+struct GzipReader {
     decoder: Box<MultiGzDecoder<fs::File>>,
     /// The offset and the bytes that were decompressed last.
     offset: u64,
     bytes: Vec<u8>,
 }
 
-impl Packed {
+impl GzipReader {
     fn new(file: &fs::File) -> io::Result<Self> {
         let mut file = file.try_clone()?;
         file.rewind()?;
@@ -225,11 +225,11 @@ fn regular(file: fs::File) -> io::Result<fs::File> {
     }
 }
 
-fn about(metadata: &Metadata) -> About {
+fn about(metadata: &Metadata) -> FileStat {
     let nanoseconds = |time: io::Result<SystemTime>| {
         let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
         u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
     };
     let id = FileId { inode: identity(metadata).inode, born_ns: nanoseconds(metadata.created()) };
-    About { id, length: metadata.len(), modified_ns: nanoseconds(metadata.modified()) }
+    FileStat { id, length: metadata.len(), modified_ns: nanoseconds(metadata.modified()) }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    File, Print,
+    File, Fingerprint,
     journal::Stretch,
     lines::{self, Next},
 };
@@ -23,7 +23,7 @@ pub struct History<F> {
     /// The files, by their keys.
     files: BTreeMap<u64, F>,
     /// The place in the first stretch, once that is begun.
-    at: Option<Print>,
+    at: Option<Fingerprint>,
     /// The bytes after the last newline of the previous stretch.
     rest: Vec<u8>,
     /// The number of lines that the stretches have before `first`.
@@ -53,7 +53,7 @@ impl<F: File> History<F> {
             let file = self.files.get_mut(&stretch.file).ok_or_else(changed)?;
             let at = match self.at {
                 Some(at) => at,
-                None => Print::of(file, stretch.start)?,
+                None => Fingerprint::of(file, stretch.start)?,
             };
             match lines::read_after(file, at, stretch.end.end(), &mut 0)? {
                 Next::Lines(mut lines) if is_plausible(stretch, lines.count, lines.end, file)? => {
@@ -81,7 +81,7 @@ impl<F: File> History<F> {
 }
 
 /// Whether `count` lines up to `end` fit what is left of `stretch`: its last line must be the last one before its end.
-fn is_plausible(stretch: &Stretch, count: u64, end: Print, file: &mut impl File) -> io::Result<bool> {
+fn is_plausible(stretch: &Stretch, count: u64, end: Fingerprint, file: &mut impl File) -> io::Result<bool> {
     if count != stretch.lines {
         return Ok(count < stretch.lines);
     }

@@ -6,7 +6,7 @@ use banyan_gossip::{TrackName, sort};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    File, FileId, Print,
+    File, FileId, Fingerprint,
     checkpoint_file::{Found, Notes},
     lines::{self, Next},
 };
@@ -53,24 +53,24 @@ pub(crate) struct Journal {
     /// The number of files that were ever added.
     pub(crate) entered: u64,
     /// The files that exist, the oldest first.
-    pub(crate) files: Vec<Known>,
+    pub(crate) files: Vec<FileEntry>,
     /// The lines that can be read again, the oldest first. The last one has the id before `next`.
     pub(crate) stretches: Vec<Stretch>,
 }
 
 /// A file of the log. It stays the same entry when it is renamed, copied away or compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Known {
+pub(crate) struct FileEntry {
     pub(crate) key: u64,
     pub(crate) role: Role,
     /// The file that last had this content.
     pub(crate) id: FileId,
     /// The fingerprint after the first line.
-    pub(crate) head: Print,
+    pub(crate) head: Fingerprint,
     /// A fingerprint of the file's content when it was added, which distinguishes unread files with equal headers.
-    pub(crate) sample: Print,
+    pub(crate) sample: Fingerprint,
     /// The offset up to which the file is read.
-    pub(crate) end: Print,
+    pub(crate) end: Fingerprint,
     /// The file's modification time while only its first line is known. It tells files with equal content apart.
     #[serde(default)]
     pub(crate) modified_ns: u64,
@@ -82,12 +82,12 @@ pub(crate) struct Known {
     pub(crate) is_torn: bool,
 }
 
-impl Known {
+impl FileEntry {
     /// Whether `file` has all that is known of this content. A compressed file is only read forwards.
     pub(super) fn is_in(&self, file: &mut impl File) -> bool {
-        let mut prints = [self.head, self.sample, self.end];
-        sort::by_key(&mut prints, |print| print.end());
-        prints.into_iter().all(|print| print.is_in(file))
+        let mut fingerprints = [self.head, self.sample, self.end];
+        sort::by_key(&mut fingerprints, |fingerprint| fingerprint.end());
+        fingerprints.into_iter().all(|fingerprint| fingerprint.is_in(file))
     }
 
     /// The length of the content that is known.
@@ -96,7 +96,7 @@ impl Known {
     }
 
     /// Whether only the first line is known, which may be a header that all files have.
-    pub(super) fn is_vague(&self) -> bool {
+    pub(super) fn is_header_only(&self) -> bool {
         self.length() <= self.head.end()
     }
 
@@ -121,11 +121,11 @@ pub(crate) enum Role {
 /// Consecutive lines of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stretch {
-    /// The [`Known::key`] of the file; 0 if no file has the lines.
+    /// The [`FileEntry::key`] of the file; 0 if no file has the lines.
     pub(crate) file: u64,
     pub(crate) lines: u64,
     pub(crate) start: u64,
-    pub(crate) end: Print,
+    pub(crate) end: Fingerprint,
     /// Whether the first line began in the stretch before: a truncation has come in the middle of it.
     pub(crate) joins: bool,
 }
@@ -138,10 +138,15 @@ impl Stretch {
 
 impl Journal {
     /// Makes the entry for a file that was not known. The caller puts it into `files`.
-    pub(crate) const fn new_entry(&mut self, role: Role, id: FileId, [head, sample, end]: [Print; 3]) -> Known {
+    pub(crate) const fn new_entry(
+        &mut self,
+        role: Role,
+        id: FileId,
+        [head, sample, end]: [Fingerprint; 3],
+    ) -> FileEntry {
         self.entered += 1;
         let key = self.entered;
-        Known { key, role, id, head, sample, end, modified_ns: 0, is_done: false, is_cut: false, is_torn: false }
+        FileEntry { key, role, id, head, sample, end, modified_ns: 0, is_done: false, is_cut: false, is_torn: false }
     }
 
     /// Numbers the lines of `stretch`. They extend the last stretch while that is shorter than `bytes_max`.
@@ -160,7 +165,7 @@ impl Journal {
 
     /// Skips one id, so that every subscriber sees a gap there. The gap stands for an unknown number of lost lines.
     pub(super) fn skip_id(&mut self) {
-        self.push(Stretch { file: 0, lines: 1, start: 0, end: Print::new(0, &[]), joins: false }, u64::MAX);
+        self.push(Stretch { file: 0, lines: 1, start: 0, end: Fingerprint::new(0, &[]), joins: false }, u64::MAX);
         self.has_gap = false;
     }
 
@@ -172,7 +177,7 @@ impl Journal {
             if stretch.file != key || stretch.end.end() <= length {
                 continue;
             }
-            let (mut kept, mut end) = (0, Print::of(file, stretch.start.min(length))?);
+            let (mut kept, mut end) = (0, Fingerprint::of(file, stretch.start.min(length))?);
             while let Next::Lines(lines) = lines::read_after(file, end, length, &mut 0)? {
                 (kept, end) = (kept + lines.count, lines.end);
             }
@@ -209,7 +214,7 @@ enum Note {
     /// What changes with every line. The rest of the [`Journal`] is the note's attachment.
     Recent {
         next: u64,
-        files: Vec<Known>,
+        files: Vec<FileEntry>,
         stretches: Vec<Stretch>,
     },
     Legacy(legacy::Position),

@@ -4,7 +4,7 @@ use std::io;
 
 use banyan_proto::relay::OBJECT_BYTES_MAX;
 
-use super::{File, PRINT_BYTES, Print, covered};
+use super::{FINGERPRINT_BYTES, File, Fingerprint, covered};
 
 /// The most that is read at once, in bytes, unless one line is longer.
 const BATCH_BYTES: usize = 1024 * 1024;
@@ -20,7 +20,7 @@ pub(super) struct Lines {
     pub(super) bytes: Vec<u8>,
     pub(super) count: u64,
     /// The fingerprint after the last line.
-    pub(super) end: Print,
+    pub(super) end: Fingerprint,
     pub(super) is_cut: bool,
 }
 
@@ -30,18 +30,18 @@ pub(super) enum Next {
     Lines(Lines),
     /// No whole line. Holds the fingerprint at the end of the file, and the remaining bytes; `None` if they are more than a
     /// batch.
-    Rest(Option<(Print, Vec<u8>)>),
+    Rest(Option<(Fingerprint, Vec<u8>)>),
     /// The content before the offset has changed.
     Changed,
 }
 
 /// Reads the lines after `from`, up to the offset `limit`. No newline lies between `from` and `scanned`, which is advanced.
-pub(super) fn read_after(file: &mut impl File, from: Print, limit: u64, scanned: &mut u64) -> io::Result<Next> {
+pub(super) fn read_after(file: &mut impl File, from: Fingerprint, limit: u64, scanned: &mut u64) -> io::Result<Next> {
     let (start, overlap) = (from.end(), covered(from.end()));
     let wanted = limit.saturating_sub(start).min(BATCH_BYTES as u64) as usize;
     // The fingerprint comes with the same read as the lines, so it proves that they follow it.
     let mut bytes = file.read_at(start - overlap as u64, overlap + wanted)?;
-    if bytes.len() < overlap || Print::new(start, &bytes[..overlap]) != from {
+    if bytes.len() < overlap || Fingerprint::new(start, &bytes[..overlap]) != from {
         return Ok(Next::Changed);
     }
     let whole = bytes[overlap..].iter().rposition(|byte| *byte == b'\n').map(|last| last + 1);
@@ -50,7 +50,7 @@ pub(super) fn read_after(file: &mut impl File, from: Print, limit: u64, scanned:
     }
     let length = whole.unwrap_or(bytes.len() - overlap);
     bytes.truncate(overlap + length);
-    let end = Print::new(start + length as u64, &bytes);
+    let end = Fingerprint::new(start + length as u64, &bytes);
     bytes.drain(..overlap);
     if whole.is_none() {
         return Ok(Next::Rest(Some((end, bytes))));
@@ -59,7 +59,7 @@ pub(super) fn read_after(file: &mut impl File, from: Print, limit: u64, scanned:
     Ok(Next::Lines(Lines { bytes, count, end, is_cut: false }))
 }
 
-fn read_long_line(file: &mut impl File, from: Print, limit: u64, scanned: &mut u64) -> io::Result<Next> {
+fn read_long_line(file: &mut impl File, from: Fingerprint, limit: u64, scanned: &mut u64) -> io::Result<Next> {
     *scanned = from.end().max(*scanned);
     let end = loop {
         let block = file.read_at(*scanned, limit.saturating_sub(*scanned).min(BATCH_BYTES as u64) as usize)?;
@@ -72,7 +72,7 @@ fn read_long_line(file: &mut impl File, from: Print, limit: u64, scanned: &mut u
     let length = end - from.end() - 1;
     let is_cut = length > OBJECT_BYTES_MAX as u64;
     let mut bytes = file.read_at(from.end(), if is_cut { CUT_LINE_BYTES } else { length as usize })?;
-    let end = Print::of(file, end)?;
+    let end = Fingerprint::of(file, end)?;
     if bytes.contains(&b'\n') || !from.is_in(file) {
         *scanned = 0;
         return Ok(Next::Changed);
@@ -85,27 +85,27 @@ fn read_long_line(file: &mut impl File, from: Print, limit: u64, scanned: &mut u
 }
 
 /// The offset where the text of a file begins. A writer that does not append leaves zeros before it after a truncation.
-fn beginning(file: &mut impl File) -> io::Result<Print> {
+fn beginning(file: &mut impl File) -> io::Result<Fingerprint> {
     let mut start = 0;
     loop {
         let block = file.read_at(start, if start == 0 { 1 } else { BATCH_BYTES })?;
         let zeros = block.iter().take_while(|byte| **byte == 0).count();
         start += zeros as u64;
         if zeros == 0 || zeros < block.len() {
-            return Print::of(file, start);
+            return Fingerprint::of(file, start);
         }
     }
 }
 
-/// The fingerprints before and after the first line of a file, or after its first [`PRINT_BYTES`]; `None` if it has neither yet.
-pub(super) fn first(file: &mut impl File) -> io::Result<Option<(Print, Print)>> {
+/// The fingerprints before and after the first line of a file, or after its first [`FINGERPRINT_BYTES`]; `None` if it has neither yet.
+pub(super) fn first(file: &mut impl File) -> io::Result<Option<(Fingerprint, Fingerprint)>> {
     let start = beginning(file)?;
-    let bytes = file.read_at(start.end(), PRINT_BYTES as usize)?;
+    let bytes = file.read_at(start.end(), FINGERPRINT_BYTES as usize)?;
     let length = length_of(&bytes, 1);
-    if !bytes[..length].ends_with(b"\n") && length < PRINT_BYTES as usize {
+    if !bytes[..length].ends_with(b"\n") && length < FINGERPRINT_BYTES as usize {
         return Ok(None);
     }
-    Ok(Some((start, Print::of(file, start.end() + length as u64)?)))
+    Ok(Some((start, Fingerprint::of(file, start.end() + length as u64)?)))
 }
 
 /// The length of the first `count` lines of `bytes`.
@@ -114,7 +114,7 @@ pub(super) fn length_of(bytes: &[u8], count: u64) -> usize {
 }
 
 /// The fingerprint after `count` lines from the offset `start` on.
-pub(super) fn after(file: &mut impl File, start: u64, mut count: u64) -> io::Result<Print> {
+pub(super) fn after(file: &mut impl File, start: u64, mut count: u64) -> io::Result<Fingerprint> {
     let mut offset = start;
     while count > 0 {
         let block = file.read_at(offset, BATCH_BYTES)?;
@@ -125,16 +125,16 @@ pub(super) fn after(file: &mut impl File, start: u64, mut count: u64) -> io::Res
         offset += lines.len() as u64;
         count -= lines.iter().filter(|byte| **byte == b'\n').count() as u64;
     }
-    Print::of(file, offset)
+    Fingerprint::of(file, offset)
 }
 
 /// The fingerprint after the last whole line of a file that is not compressed; `start` if it has none.
-pub(super) fn after_last(file: &mut impl File, start: Print) -> io::Result<Print> {
+pub(super) fn after_last(file: &mut impl File, start: Fingerprint) -> io::Result<Fingerprint> {
     let mut end = file.about()?.length;
     while end > start.end() {
         let from = end.saturating_sub(BATCH_BYTES as u64 / 16).max(start.end());
         if let Some(newline) = file.read_at(from, (end - from) as usize)?.iter().rposition(|byte| *byte == b'\n') {
-            return Print::of(file, from + newline as u64 + 1);
+            return Fingerprint::of(file, from + newline as u64 + 1);
         }
         end = from;
     }
@@ -142,8 +142,8 @@ pub(super) fn after_last(file: &mut impl File, start: Print) -> io::Result<Print
 }
 
 /// The fingerprint at the end of a file. A compressed one is read to find it.
-pub(super) fn end(file: &mut impl File) -> io::Result<Print> {
-    let mut offset = file.about()?.length.saturating_sub(PRINT_BYTES);
+pub(super) fn end(file: &mut impl File) -> io::Result<Fingerprint> {
+    let mut offset = file.about()?.length.saturating_sub(FINGERPRINT_BYTES);
     // The content of a compressed file may even be shorter than the file.
     if file.read_at(offset, 1)?.is_empty() {
         offset = 0;
@@ -153,7 +153,7 @@ pub(super) fn end(file: &mut impl File) -> io::Result<Print> {
         let block = file.read_at(start, BATCH_BYTES)?;
         offset = start + block.len() as u64;
         if block.len() < BATCH_BYTES {
-            return Ok(Print::new(offset, &block));
+            return Ok(Fingerprint::new(offset, &block));
         }
     }
 }

@@ -9,8 +9,8 @@
 //! rotation may rename, copy or compress it. Every call blocks.
 
 mod checkpoint_file;
+mod dedup;
 mod disk;
-mod drift;
 mod history;
 pub(crate) mod journal;
 mod lines;
@@ -50,7 +50,7 @@ pub trait Folder {
     /// Opens a file for reading and appending, and creates it if it is missing. Only its owner may read a new file.
     fn create(&self, name: &str) -> io::Result<Self::File>;
     /// The metadata of a regular file; `None` if there is none.
-    fn about(&self, name: &str) -> io::Result<Option<About>>;
+    fn about(&self, name: &str) -> io::Result<Option<FileStat>>;
     /// The names of the entries of the folder `path` that are not folders. `path` is empty, or ends with a separator.
     fn files(&self, path: &str) -> io::Result<Vec<String>>;
     /// The names of the folders in the folder `path`.
@@ -70,14 +70,14 @@ pub trait File {
     /// Waits until the content is on the disk, whoever has written it.
     fn sync(&mut self) -> io::Result<()>;
     /// The file's metadata.
-    fn about(&self) -> io::Result<About>;
+    fn about(&self) -> io::Result<FileStat>;
     /// Keeps `bytes`, which the file has held, in a copy beside it. Returns the copy's path.
     fn set_aside(&self, bytes: &[u8]) -> io::Result<String>;
 }
 
 /// A file's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct About {
+pub struct FileStat {
     /// Which file it is.
     pub id: FileId,
     /// The size on the disk, in bytes.
@@ -103,14 +103,14 @@ impl FileId {
     }
 }
 
-/// The most bytes that a [`Print`] covers.
-const PRINT_BYTES: u64 = 1024;
+/// The most bytes that a [`Fingerprint`] covers.
+const FINGERPRINT_BYTES: u64 = 1024;
 
 /// A fingerprint of a file: an offset, and the hash of the bytes just before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Print(u64, u64);
+pub(crate) struct Fingerprint(u64, u64);
 
-impl Print {
+impl Fingerprint {
     /// The fingerprint at `end`, computed from bytes that end there and include all that it covers.
     fn new(end: u64, bytes: &[u8]) -> Self {
         Self(end, hash(&bytes[bytes.len().saturating_sub(covered(end))..]))
@@ -132,7 +132,7 @@ impl Print {
 
 /// The number of bytes that the fingerprint at `end` covers.
 fn covered(end: u64) -> usize {
-    end.min(PRINT_BYTES) as usize
+    end.min(FINGERPRINT_BYTES) as usize
 }
 
 fn hash(bytes: &[u8]) -> u64 {

@@ -13,11 +13,11 @@ pub(super) fn split(path: &str) -> (&str, &str) {
 }
 
 /// Whether the file at `path` is compressed in a way that can be read.
-pub(super) fn is_packed(path: &str) -> bool {
+pub(super) fn is_gzip(path: &str) -> bool {
     path.ends_with(".gz")
 }
 
-fn unpacked(name: &str) -> &str {
+fn without_gz(name: &str) -> &str {
     name.strip_suffix(".gz").unwrap_or(name)
 }
 
@@ -29,7 +29,7 @@ pub(super) fn is_related(name: &str, other: &str) -> bool {
 /// Whether `other` is a name that only a file of the log `name` has: `app.log.1`, `app.log-20270102.gz`, `app-2027-01-02.log`.
 pub(super) fn is_usual(name: &str, other: &str) -> bool {
     let is_time = |text: &str| text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | '-' | '_' | ':' | 'T'));
-    match unpacked(other).strip_prefix(name).and_then(|rest| rest.strip_prefix(SEPARATORS)) {
+    match without_gz(other).strip_prefix(name).and_then(|rest| rest.strip_prefix(SEPARATORS)) {
         Some(suffix) => suffix.starts_with(|c: char| c.is_ascii_digit()) && is_time(suffix),
         None => date_in(other).is_some() && log_name(other) == name,
     }
@@ -39,7 +39,7 @@ pub(super) fn is_usual(name: &str, other: &str) -> bool {
 pub(super) fn is_numbered_inside(name: &str, other: &str) -> bool {
     let number = || {
         let (stem, extension) = name.rsplit_once('.')?;
-        unpacked(other).strip_prefix(stem)?.strip_prefix('.')?.strip_suffix(extension)?.strip_suffix('.')
+        without_gz(other).strip_prefix(stem)?.strip_prefix('.')?.strip_suffix(extension)?.strip_suffix('.')
     };
     number().is_some_and(is_count)
 }
@@ -51,7 +51,7 @@ fn is_count(text: &str) -> bool {
 /// The name of the log to which a file belongs by its name alone: without a date, and without a suffix such as `.1` or `.gz`.
 #[must_use]
 pub fn log_name(file: &str) -> String {
-    let mut name = unpacked(file);
+    let mut name = without_gz(file);
     // `10.0.0.7` and `redis.6379` keep their last number.
     if let Some((rest, count)) = name.rsplit_once('.')
         && is_count(count)
@@ -103,7 +103,7 @@ fn is_date(text: &str) -> bool {
 /// What the names of all files of one rotation scheme have in common: `app.#.log` for `app.12.log.gz`.
 pub(super) fn shape(path: &str) -> String {
     let mut shape = String::new();
-    let mut rest = unpacked(split(path).1);
+    let mut rest = without_gz(split(path).1);
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let digits = rest[start..].bytes().take_while(u8::is_ascii_digit).count();
         shape.extend([&rest[..start], if digits < DATE_DIGITS { "#" } else { "##" }]);

@@ -11,9 +11,9 @@ use banyan_proto::history::{Digest, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    File, Folder, Overlap, Print,
+    File, Fingerprint, Folder, Overlap,
     checkpoint_file::{Found, Notes},
-    drift::TailDedup,
+    dedup::TailDedup,
     rotated,
 };
 
@@ -31,7 +31,7 @@ struct Note {
     /// The digest of the objects before the position. `None` if it is unknown, as in [legacy](crate::legacy) files.
     digest: Option<Digest>,
     inode: u64,
-    end: Print,
+    end: Fingerprint,
 }
 
 /// A file that has each object of a track once.
@@ -49,7 +49,7 @@ pub struct OutputFile<D: Folder> {
     /// The output's bytes beyond the checkpoint.
     ahead: Vec<u8>,
     /// Set if there are lines and no position, until the feed has passed them.
-    drift: Option<TailDedup>,
+    dedup: Option<TailDedup>,
     damaged_copy: Option<String>,
 }
 
@@ -78,7 +78,7 @@ impl<D: Folder> OutputFile<D> {
             digest: None,
             noted_length: None,
             ahead: Vec::new(),
-            drift: None,
+            dedup: None,
             damaged_copy: None,
         };
         let mut is_end_noted = false;
@@ -92,7 +92,7 @@ impl<D: Folder> OutputFile<D> {
             Found::Plain(position) => output.position = Some(position),
             Found::Nothing | Found::Damage(_) => {
                 if has_lines && (may_be_rotated || length > 0) {
-                    output.drift = TailDedup::read(&output.folder, &output.name)?;
+                    output.dedup = TailDedup::read(&output.folder, &output.name)?;
                 }
                 if let Found::Damage(copy) = found {
                     output.damaged_copy = Some(copy);
@@ -176,7 +176,7 @@ impl<D: Folder> OutputFile<D> {
     /// Prepares for a publication whose first `count` lines correspond to the last lines before the position. Returns what the
     /// output has of them; the caller appends only the others.
     pub fn overlap(&mut self, count: u64) -> io::Result<Option<Overlap>> {
-        if self.drift.is_some() {
+        if self.dedup.is_some() {
             return Ok(None);
         }
         let Some(last) = TailDedup::read(&self.folder, &self.name)? else { return Ok(None) };
@@ -187,7 +187,7 @@ impl<D: Folder> OutputFile<D> {
 
     /// Whether the output has lines and no position. The feed should then begin at its oldest line.
     pub const fn lacks_checkpoint(&self) -> bool {
-        self.drift.is_some()
+        self.dedup.is_some()
     }
 
     /// Where the content of the position file is kept, if that was damaged.
@@ -197,24 +197,24 @@ impl<D: Folder> OutputFile<D> {
 
     /// Turns deduplication off, because the feed does not begin at its oldest line.
     pub fn expect_only_new(&mut self) -> io::Result<()> {
-        if self.drift.take().is_some() { self.note() } else { Ok(()) }
+        if self.dedup.take().is_some() { self.note() } else { Ok(()) }
     }
 
     /// Appends whole objects, after which the durable subscriber is at `position`. After an error the call may be repeated.
     pub fn append(&mut self, bytes: &[u8], position: Option<Position>) -> io::Result<()> {
-        let (same, next_line) = match &self.drift {
-            Some(drift) => drift.compare(bytes),
+        let (same, next_line) = match &self.dedup {
+            Some(dedup) => dedup.compare(bytes),
             None => (bytes.iter().zip(&self.ahead).take_while(|(new, old)| new == old).count(), 0),
         };
         if same < bytes.len() {
             self.reopen_if_moved()?;
             self.write(&bytes[whole_lines(&bytes[..same])..])?;
             self.ahead = Vec::new();
-            self.drift = None;
-        } else if self.drift.is_none() {
+            self.dedup = None;
+        } else if self.dedup.is_none() {
             self.ahead.drain(..same);
         } else if same > 0 {
-            self.drift = self.drift.take().and_then(|drift| drift.advance(next_line));
+            self.dedup = self.dedup.take().and_then(|dedup| dedup.advance(next_line));
         }
         self.noted_length.get_or_insert(self.length);
         self.position = position.or(self.position);
@@ -247,7 +247,7 @@ impl<D: Folder> OutputFile<D> {
 
     /// Whether the checkpoint is out of date, so that [`OutputFile::note`] has work to do.
     pub const fn is_unnoted(&self) -> bool {
-        self.noted_length.is_some() && self.ahead.is_empty() && self.drift.is_none()
+        self.noted_length.is_some() && self.ahead.is_empty() && self.dedup.is_none()
     }
 
     /// Whether a checkpoint is due now. An empty file has no fingerprint by which a later run could find it after a rotation.
@@ -267,12 +267,12 @@ impl<D: Folder> OutputFile<D> {
     /// Writes a checkpoint: syncs the output, and then the position.
     pub fn note(&mut self) -> io::Result<()> {
         // The file's end does not correspond to the position yet, so the previous checkpoint must stay.
-        if !self.ahead.is_empty() || self.drift.is_some() {
+        if !self.ahead.is_empty() || self.dedup.is_some() {
             return Ok(());
         }
         self.file.sync()?;
         let about = self.file.about()?;
-        let end = Print::of(&mut self.file, about.length)?;
+        let end = Fingerprint::of(&mut self.file, about.length)?;
         let position = self.position.map(|position| position.to_string());
         self.notes.save(&Note { position, digest: self.digest, inode: about.id.inode, end })?;
         self.noted_length = None;

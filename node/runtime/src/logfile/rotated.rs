@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet, io};
 
 use banyan_gossip::sort;
 
-use super::{About, File, FileId, Folder, names};
+use super::{File, FileId, FileStat, Folder, names};
 
 /// Maximum number of times that a folder is listed to get two equal listings.
 pub(super) const LISTINGS_MAX: usize = 4;
@@ -14,7 +14,7 @@ pub(super) const LISTINGS_MAX: usize = 4;
 pub(super) struct Rotated {
     /// The file's path, relative to the log's folder.
     pub(super) name: String,
-    pub(super) about: About,
+    pub(super) about: FileStat,
     /// See [`names::is_usual`].
     pub(super) is_usual: bool,
     /// See [`names::is_numbered_inside`].
@@ -25,7 +25,7 @@ pub(super) struct Rotated {
 
 impl Rotated {
     /// A file whose name does not suggest that it is a part of the log.
-    pub(super) fn unrelated(path: &str, about: About) -> Self {
+    pub(super) fn unrelated(path: &str, about: FileStat) -> Self {
         Self { name: path.to_owned(), about, is_usual: false, is_numbered: false, count: None }
     }
 }

@@ -17,9 +17,9 @@ use banyan_gossip::TrackName;
 use banyan_proto::history::Position;
 
 use super::{
-    About, File, FileId, Folder, History,
+    File, FileId, FileStat, Folder, History,
     checkpoint_file::Found,
-    journal::{Journal, JournalFile, Known, Publication, Role, Stretch},
+    journal::{FileEntry, Journal, JournalFile, Publication, Role, Stretch},
     lines::{self, Lines, Next},
     names, rotated,
     survey::{Findings, Sighting, Start, Survey},
@@ -85,7 +85,7 @@ pub struct Tail<D: Folder> {
     sightings: BTreeMap<u64, Sighting<D::File>>,
     readings: BTreeMap<u64, Reading>,
     /// The log's own file at the last survey, and the time for the next one; `None` if that is due.
-    surveyed: Option<(Option<About>, Instant)>,
+    surveyed: Option<(Option<FileStat>, Instant)>,
     /// When the log was last looked at; `None` if files may have come and gone since the last survey.
     watched_at: Option<Instant>,
     /// Since when every survey has met a rotation.
@@ -307,7 +307,7 @@ impl<D: Folder> Tail<D> {
     }
 
     /// Whether the file with the log's name, whose metadata is `current`, is one that is being read.
-    fn is_known(&self, current: Option<About>) -> bool {
+    fn is_known(&self, current: Option<FileStat>) -> bool {
         let mut open = self.sightings.values().filter_map(|sighting| sighting.open.as_ref()?.about().ok());
         current.is_some_and(|current| open.any(|own| own == current || own.id.is(current.id)))
     }
@@ -398,11 +398,11 @@ impl<D: Folder> Tail<D> {
         if sighting.named.as_ref().is_some_and(|(path, _)| *path == self.name) {
             return Ok(());
         }
-        let is_packed = sighting.named.as_ref().is_some_and(|(path, about)| {
-            names::is_packed(path)
+        let is_gzip = sighting.named.as_ref().is_some_and(|(path, about)| {
+            names::is_gzip(path)
                 && sighting.open.as_ref().is_some_and(|file| file.about().is_ok_and(|it| it.id == about.id))
         });
-        let is_idle = is_packed || reading.active_at.is_none_or(|at| now >= at + LINGER);
+        let is_idle = is_gzip || reading.active_at.is_none_or(|at| now >= at + LINGER);
         let entry = &mut self.journal.files[index];
         entry.is_done = true;
         if is_idle && is_torn && !known.is_cut && !std::mem::replace(&mut entry.is_torn, true) {
@@ -463,7 +463,7 @@ impl<D: Folder> Tail<D> {
             let is_changed = former.as_ref().is_none_or(|(_, former)| former != about);
             // The journal must say so before the lines are read, or a restart would not look into a compressed file again.
             let may_have_grown =
-                if names::is_packed(path) { !was_entered } else { is_changed && about.length > known.end.end() };
+                if names::is_gzip(path) { !was_entered } else { is_changed && about.length > known.end.end() };
             known.is_done &= !may_have_grown && *path != self.name;
             self.readings.entry(known.key).or_default().has_more |= !known.is_done;
         }
@@ -494,7 +494,7 @@ impl<D: Folder> Tail<D> {
     /// Warns if a file is gone that may have had unread lines, or that unseen files may have followed. Returns whether
     /// that counts as a loss. `exists` says whether a file has the log's name.
     fn report_losses(&mut self, Findings { gone, named, stale, has_old_file, .. }: &Findings, exists: bool) -> bool {
-        let was_unread = |known: &Known| match self.readings.get(&known.key) {
+        let was_unread = |known: &FileEntry| match self.readings.get(&known.key) {
             Some(reading) => reading.has_more,
             None => known.role == Role::Part && !known.is_done,
         };
@@ -502,10 +502,12 @@ impl<D: Folder> Tail<D> {
         // known only by a header proves that only by its inode, which says nothing if the log is rotated by truncation.
         let truncates = self.journal.files.iter().any(|known| known.is_cut);
         let is_header =
-            |known: &Known| self.journal.files.iter().any(|it| it.key != known.key && it.head == known.head);
-        let proves_nothing = |known: &&Known| match named.get(&known.key) {
+            |known: &FileEntry| self.journal.files.iter().any(|it| it.key != known.key && it.head == known.head);
+        let proves_nothing = |known: &&FileEntry| match named.get(&known.key) {
             Some((path, about)) => {
-                known.is_vague() && is_header(known) && (!about.id.is(known.id) || truncates && *path == self.name)
+                known.is_header_only()
+                    && is_header(known)
+                    && (!about.id.is(known.id) || truncates && *path == self.name)
             }
             None => false,
         };

@@ -38,7 +38,7 @@ impl<D: Folder> Survey<'_, D> {
 
     fn is_sought(&self, index: usize) -> bool {
         let known = &self.journal.files[index];
-        known.is_vague() && known.role != Role::Copy && !self.is_found(index)
+        known.is_header_only() && known.role != Role::Copy && !self.is_found(index)
     }
 
     /// The nearest parts before and after the entry `index` that have rotated files, each as its index and its file's place.
@@ -98,7 +98,7 @@ impl<D: Folder> Survey<'_, D> {
             // the oldest file has grown, which is rare for one that was finished.
             [None, None] => {
                 let later = || files[index + 1..].iter().filter(|it| it.role == Role::Part);
-                let is_later_gone = later().any(|it| !it.is_vague() && self.place_of(it.key).is_none());
+                let is_later_gone = later().any(|it| !it.is_header_only() && self.place_of(it.key).is_none());
                 let may_have_grown = !known.is_done || later().next().is_none();
                 lookalikes.first().copied().filter(|it| !is_later_gone && (may_have_grown || !it.has_more))
             }

@@ -7,7 +7,7 @@ use banyan_gossip::sort;
 use super::{Candidate, Rank, SAMPLE_BYTES, Survey};
 use crate::logfile::{
     File, Folder,
-    journal::{Known, Role},
+    journal::{FileEntry, Role},
     lines, names,
 };
 
@@ -30,7 +30,7 @@ impl<D: Folder> Survey<'_, D> {
             true
         } else if known.role != Role::Part {
             self.has_sample(at, &known)?
-        } else if names::is_packed(path) && known.is_done {
+        } else if names::is_gzip(path) && known.is_done {
             self.head(at)? == Some(known.head)
         } else {
             self.open(at)?.is_some_and(|mut file| known.is_in(&mut file))
@@ -93,7 +93,7 @@ impl<D: Folder> Survey<'_, D> {
 
     fn has_content(&mut self, at: usize, index: usize) -> io::Result<bool> {
         let known = self.journal.files[index];
-        if known.is_vague() || self.head(at)? != Some(known.head) {
+        if known.is_header_only() || self.head(at)? != Some(known.head) {
             return Ok(false);
         }
         let is_current = self.candidates[at].is_current();
@@ -108,7 +108,7 @@ impl<D: Folder> Survey<'_, D> {
     }
 
     /// Whether the candidate has the sample of a file that is not read, and no more if the sample is the whole file.
-    fn has_sample(&self, at: usize, known: &Known) -> io::Result<bool> {
+    fn has_sample(&self, at: usize, known: &FileEntry) -> io::Result<bool> {
         let Some(mut file) = self.open(at)? else { return Ok(false) };
         // A copy that still grows is classified again, and so is another program's log.
         let may_go_on = known.sample.end() == SAMPLE_BYTES;
@@ -134,7 +134,7 @@ impl<D: Folder> Survey<'_, D> {
         let is_short = is_rotated && end.end() < known.length();
         if is_short {
             let read = if end.end() < known.end.end() { end } else { known.end };
-            self.journal.files[index] = Known { sample: known.head, end: read, ..known };
+            self.journal.files[index] = FileEntry { sample: known.head, end: read, ..known };
             self.journal.shorten(known.key, &mut file, end.end())?;
         }
         Ok(is_short)

@@ -14,8 +14,8 @@ use std::{
 };
 
 use super::{
-    About, File, FileId, Folder, Print,
-    journal::{Journal, Known},
+    File, FileId, FileStat, Fingerprint, Folder,
+    journal::{FileEntry, Journal},
     lines, names,
     rotated::{self, Rotated},
 };
@@ -40,7 +40,7 @@ pub struct Start {
 #[derive(Debug)]
 pub(super) struct Sighting<F> {
     /// Where the last survey found the file, and its metadata; `None` if it has no name any more.
-    pub(super) named: Option<(String, About)>,
+    pub(super) named: Option<(String, FileStat)>,
     /// The file while it is being read. It may have been deleted since.
     pub(super) open: Option<F>,
 }
@@ -50,11 +50,11 @@ pub(super) struct Sighting<F> {
 pub(super) struct Findings {
     pub(super) journal: Journal,
     /// The path and the metadata of each file that has a name, by its key.
-    pub(super) named: BTreeMap<u64, (String, About)>,
+    pub(super) named: BTreeMap<u64, (String, FileStat)>,
     /// The keys of the open files that no longer have their content, or were replaced by a file that has it.
     pub(super) stale: BTreeSet<u64>,
     /// The entries whose content was not found in any file. They have been taken out of the journal.
-    pub(super) gone: Vec<Known>,
+    pub(super) gone: Vec<FileEntry>,
     /// Whether a file still exists that had been rotated by the last survey.
     pub(super) has_old_file: bool,
     /// The rotated files that may have lines for the publication, and that this user may not read.
@@ -67,7 +67,7 @@ pub(super) struct Findings {
 #[derive(Debug)]
 struct Candidate {
     path: String,
-    about: About,
+    about: FileStat,
     /// How well its name fits the log before anything is learned.
     rank: Rank,
     /// Whether it lies in a place that was not known before this survey.
@@ -75,7 +75,7 @@ struct Candidate {
     /// The key of its entry.
     key: Option<u64>,
     /// The fingerprints before and after its first line, once they are read; `Some(None)` if it has none, or cannot be read.
-    first_line: Option<Option<(Print, Print)>>,
+    first_line: Option<Option<(Fingerprint, Fingerprint)>>,
 }
 
 impl Candidate {
@@ -166,7 +166,7 @@ impl<'a, D: Folder> Survey<'a, D> {
     }
 
     /// The files in all places, the oldest first, without the one that has the log's name.
-    fn list(&self, current: Option<About>) -> io::Result<Vec<Rotated>> {
+    fn list(&self, current: Option<FileStat>) -> io::Result<Vec<Rotated>> {
         let mut files = rotated::list_once(self.folder, self.name)?;
         for place in &self.journal.places {
             files.extend(rotated::list_once(self.folder, place)?);
@@ -209,9 +209,9 @@ impl<'a, D: Folder> Survey<'a, D> {
     }
 
     /// Takes out the entries that have neither a name nor an open file.
-    fn take_gone(&mut self) -> Vec<Known> {
+    fn take_gone(&mut self) -> Vec<FileEntry> {
         let files = std::mem::take(&mut self.journal.files);
-        let exists = |known: &Known| self.place_of(known.key).is_some() || self.is_open(known.key);
+        let exists = |known: &FileEntry| self.place_of(known.key).is_some() || self.is_open(known.key);
         let (kept, gone) = files.into_iter().partition(exists);
         self.journal.files = kept;
         gone
@@ -236,7 +236,7 @@ impl<'a, D: Folder> Survey<'a, D> {
         let known = &mut self.journal.files[index];
         let about = self.candidates[at].about;
         known.id = about.id;
-        if known.is_vague() {
+        if known.is_header_only() {
             known.modified_ns = about.modified_ns;
         }
         self.candidates[at].key = Some(known.key);
@@ -270,7 +270,7 @@ impl<'a, D: Folder> Survey<'a, D> {
         }
     }
 
-    fn first_line(&mut self, at: usize) -> io::Result<Option<(Print, Print)>> {
+    fn first_line(&mut self, at: usize) -> io::Result<Option<(Fingerprint, Fingerprint)>> {
         if self.candidates[at].first_line.is_none() {
             let first_line = self.open(at)?.map(|mut file| lines::first(&mut file)).transpose()?;
             self.candidates[at].first_line = Some(first_line.flatten());
@@ -278,7 +278,7 @@ impl<'a, D: Folder> Survey<'a, D> {
         Ok(self.candidates[at].first_line.flatten())
     }
 
-    fn head(&mut self, at: usize) -> io::Result<Option<Print>> {
+    fn head(&mut self, at: usize) -> io::Result<Option<Fingerprint>> {
         Ok(self.first_line(at)?.map(|(_, head)| head))
     }
 }

@@ -4,8 +4,8 @@ use std::io;
 
 use super::{Candidate, Rank, SAMPLE_BYTES, Survey, learn};
 use crate::logfile::{
-    File, FileId, Folder, Print,
-    journal::{Known, Role},
+    File, FileId, Fingerprint, Folder,
+    journal::{FileEntry, Role},
     lines, names,
 };
 
@@ -39,7 +39,7 @@ impl<D: Folder> Survey<'_, D> {
                 Kind::Unread | Kind::Other if !is_part && self.is_copy(at, &mut file)? => (Role::Copy, start),
                 Kind::Other => continue,
                 Kind::Unread => (Role::Part, start),
-                Kind::Past if !names::is_packed(&self.candidates[at].path) => {
+                Kind::Past if !names::is_gzip(&self.candidates[at].path) => {
                     (Role::Part, lines::after_last(&mut file, start)?)
                 }
                 Kind::Past | Kind::Foreign => (Role::Earlier, start),
@@ -121,7 +121,7 @@ impl<D: Folder> Survey<'_, D> {
             .before
             .files
             .last()
-            .filter(|it| !it.is_vague() && self.place_of(it.key).is_none() && self.is_open(it.key));
+            .filter(|it| !it.is_header_only() && self.place_of(it.key).is_none() && self.is_open(it.key));
         let (Some(former), Some(at)) = (former, self.candidates.iter().position(is_new)) else { return Ok(false) };
         let (Some(mut new), Some(old)) =
             (self.open(at)?, self.sightings.get_mut(&former.key).and_then(|it| it.open.as_mut()))
@@ -155,7 +155,7 @@ impl<D: Folder> Survey<'_, D> {
     }
 
     /// Puts the entry of a new file before those of all later files.
-    fn insert(&mut self, at: usize, mut entry: Known, file: &mut D::File) -> io::Result<()> {
+    fn insert(&mut self, at: usize, mut entry: FileEntry, file: &mut D::File) -> io::Result<()> {
         self.candidates[at].key = Some(entry.key);
         let current = self.candidates.iter().position(|it| it.is_current() && it.key != Some(entry.key));
         let of_current = current.and_then(|current| self.candidates[current].key);
@@ -170,7 +170,7 @@ impl<D: Folder> Survey<'_, D> {
             return Ok(());
         }
         let is_later =
-            |known: &Known| known.role == Role::Part && self.place_of(known.key).is_some_and(|place| place > at);
+            |known: &FileEntry| known.role == Role::Part && self.place_of(known.key).is_some_and(|place| place > at);
         if let Some(later) = self.journal.files.iter().position(is_later).filter(|later| Some(*later) != index) {
             self.journal.files.insert(later, entry);
             return Ok(());
@@ -183,7 +183,7 @@ impl<D: Folder> Survey<'_, D> {
         let known = self.journal.files[index];
         if known.key <= self.before.entered && known.is_in(file) {
             self.journal.files[index].sample = entry.sample;
-            entry = Known { id: known.id, sample: entry.head, is_cut: false, ..entry };
+            entry = FileEntry { id: known.id, sample: entry.head, is_cut: false, ..entry };
             self.candidates[current].key = Some(entry.key);
             self.stale.insert(known.key);
             self.journal.files[index].is_cut = true;
@@ -208,7 +208,7 @@ enum Kind {
     Other,
 }
 
-fn sample(file: &mut impl File) -> io::Result<Print> {
+fn sample(file: &mut impl File) -> io::Result<Fingerprint> {
     let bytes = file.read_at(0, SAMPLE_BYTES as usize)?;
-    Ok(Print::new(bytes.len() as u64, &bytes))
+    Ok(Fingerprint::new(bytes.len() as u64, &bytes))
 }

@@ -5,7 +5,7 @@ use std::io;
 use super::Survey;
 use crate::logfile::{
     File, Folder,
-    journal::{Known, Role},
+    journal::{FileEntry, Role},
     names, rotated,
 };
 
@@ -20,7 +20,7 @@ impl<D: Folder> Survey<'_, D> {
             let had_name = self.sightings.get(&known.key).is_none_or(|it| it.named.is_some());
             known.role == Role::Part && had_name && !self.is_found(*index)
         };
-        let sought: Vec<Known> =
+        let sought: Vec<FileEntry> =
             (0..self.journal.files.len()).filter(is_sought).map(|at| self.journal.files[at]).collect();
         let former = self.before.current.filter(|id| self.candidates.iter().all(|it| !it.about.id.is(*id)));
         if sought.is_empty() && former.is_none_or(|_| !self.candidates.last().is_some_and(|it| it.is_current())) {
@@ -50,7 +50,7 @@ impl<D: Folder> Survey<'_, D> {
     }
 
     /// Whether `file` has the content of `known`, or may be a [short copy](Survey::is_short_copy) of it.
-    fn is_like(&self, known: &Known, file: &mut D::File) -> bool {
+    fn is_like(&self, known: &FileEntry, file: &mut D::File) -> bool {
         let mut is_short = || file.read_at(known.length().saturating_sub(1), 1).is_ok_and(|rest| rest.is_empty());
         let may_be_short = self.is_watched && is_short();
         may_be_short && known.head.is_in(file) || known.is_in(file)

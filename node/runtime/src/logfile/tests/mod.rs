@@ -62,7 +62,7 @@ impl Folder for Disk {
         Ok(self.files.borrow_mut().entry(name.to_owned()).or_insert(new).clone())
     }
 
-    fn about(&self, name: &str) -> io::Result<Option<About>> {
+    fn about(&self, name: &str) -> io::Result<Option<FileStat>> {
         self.files.borrow().get(name).map(File::about).transpose()
     }
 
@@ -112,10 +112,10 @@ impl File for Handle {
         Ok(())
     }
 
-    fn about(&self) -> io::Result<About> {
+    fn about(&self) -> io::Result<FileStat> {
         let content = self.content.borrow();
         let id = FileId { inode: content.inode, born_ns: 0 };
-        Ok(About { id, length: content.bytes.len() as u64, modified_ns: content.modified_ns })
+        Ok(FileStat { id, length: content.bytes.len() as u64, modified_ns: content.modified_ns })
     }
 
     fn set_aside(&self, _: &[u8]) -> io::Result<String> {
@@ -554,7 +554,7 @@ fn a_publication_that_is_given_up_goes_back_only_as_far_as_its_files_exist() {
 fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
     let disk = Disk::default();
     disk.append("log", b"1\n");
-    let (inode, end) = (disk.file("log").about().expect("it is open").id.inode, Print::new(2, b"1\n"));
+    let (inode, end) = (disk.file("log").about().expect("it is open").id.inode, Fingerprint::new(2, b"1\n"));
     let (mut notes, _) = checkpoint_file::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
     notes.save(&serde_json::json!({ "position": "7:1", "inode": inode, "end": end })).expect("it is noted");
     let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true, true).expect("it opens");
@@ -633,12 +633,12 @@ fn a_position_of_version_0_4_goes_on_without_loss_or_repetition() {
         disk.append("log", text);
         let (inode, head, end) = (
             disk.file("log").content.borrow().inode,
-            Print::new(2, &text[..2]),
-            Print::new(read, &text[..read as usize]),
+            Fingerprint::new(2, &text[..2]),
+            Fingerprint::new(read, &text[..read as usize]),
         );
         stretches.push(serde_json::json!({ "lines": read / 2, "inode": inode, "head": head, "start": 0, "end": end, "joins": false }));
     }
-    let About { id, modified_ns, .. } = disk.file("log").about().expect("it is open");
+    let FileStat { id, modified_ns, .. } = disk.file("log").about().expect("it is open");
     let (mut notes, _) = checkpoint_file::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
     let publication = Publication { epoch: 7, began_ms: 1 };
     let former = serde_json::json!({ "publication": publication, "next": 3, "inode": id.inode, "modified_ns": modified_ns, "stretches": stretches });

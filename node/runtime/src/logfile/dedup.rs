@@ -25,11 +25,11 @@ impl TailDedup {
         let (mut lines, mut room) = (Vec::new(), REACH_BYTES);
         for name in std::iter::once(name).chain(earlier) {
             let Ok(Some(mut file)) = folder.open(name) else { break };
-            let is_packed = name.ends_with(".gz");
-            let start = if is_packed { 0 } else { file.about()?.length.saturating_sub(room as u64) };
+            let is_gzip = name.ends_with(".gz");
+            let start = if is_gzip { 0 } else { file.about()?.length.saturating_sub(room as u64) };
             let bytes = file.read_at(start, room)?;
             // The end of such a file was not reached.
-            if is_packed && bytes.len() == room {
+            if is_gzip && bytes.len() == room {
                 break;
             }
             let whole = bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
