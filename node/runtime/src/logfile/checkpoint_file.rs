@@ -1,9 +1,9 @@
 //! A double-buffered checkpoint file (position file), which survives torn writes and can be updated on a full disk.
 //!
 //! The file has two slots of a fixed size, which are overwritten in turn. Each begins with a line `HASH NUMBER TRACK JSON`. The
-//! intact line with the greater number is the current checkpoint, called a *note*.
+//! intact line with the greater number is the current checkpoint.
 //!
-//! A note may have an *attachment*, for what seldom changes. Its blocks follow the two slots, alternately for the one and the
+//! A checkpoint may have an *attachment*, for what seldom changes. Its blocks follow the two slots, alternately for the one and the
 //! other, and are written only if they differ. The line has the attachment's hash, so a slot is valid only with its attachment.
 
 use std::io;
@@ -22,28 +22,28 @@ const FILE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The JSON of a slot.
 #[derive(Serialize, Deserialize)]
-struct Line<T> {
+struct Slot<T> {
     /// The length and the hash of the attachment.
     #[serde(skip_serializing_if = "Option::is_none")]
     attached: Option<(usize, u64)>,
     #[serde(flatten)]
-    note: T,
+    checkpoint: T,
 }
 
 /// What a position file held when it was opened.
 #[derive(Debug)]
 pub(super) enum Found<T> {
     Nothing,
-    Note(T),
+    Checkpoint(T),
     /// The line of a durable subscriber that has written to standard output so far.
     Plain(Position),
     /// No slot is valid. Holds the path of the copy that has the file's content.
     Damage(String),
 }
 
-/// An open checkpoint file. Each checkpoint that it stores is a *note*.
+/// An open checkpoint file.
 #[derive(Debug)]
-pub(super) struct Notes<F> {
+pub(super) struct CheckpointFile<F> {
     file: F,
     track: TrackName,
     number: u64,
@@ -53,7 +53,7 @@ pub(super) struct Notes<F> {
     length: usize,
 }
 
-impl<F: File> Notes<F> {
+impl<F: File> CheckpointFile<F> {
     /// Reads the file, and gives it its full size. Refuses the position of another track, and a file that is too long for one.
     pub(super) fn open<T: DeserializeOwned>(mut file: F, track: &TrackName) -> io::Result<(Self, Found<T>)> {
         let bytes = file.read_at(0, FILE_BYTES_MAX)?;
@@ -71,16 +71,16 @@ impl<F: File> Notes<F> {
         let mut attachments = [Vec::new(), Vec::new()];
         let mut whole = Vec::new();
         for (slot, (number, _, json)) in slots(&bytes) {
-            if let Ok(Line { attached, note }) = serde_json::from_str::<Line<T>>(json)
+            if let Ok(Slot { attached, checkpoint }) = serde_json::from_str::<Slot<T>>(json)
                 && let Some(attachment) = attachment(&bytes, slot, attached)
             {
                 attachments[slot] = attachment;
-                whole.push((number, note));
+                whole.push((number, checkpoint));
             }
         }
         let (number, found) = match newest_slot(&bytes) {
             Some((newest, ..)) => match whole.into_iter().max_by_key(|(number, _)| *number) {
-                Some((number, note)) => (number, Found::Note(note)),
+                Some((number, checkpoint)) => (number, Found::Checkpoint(checkpoint)),
                 None => (newest, Found::Damage(file.set_aside(&bytes)?)),
             },
             None if bytes.trim_ascii().is_empty() => (0, Found::Nothing),
@@ -89,17 +89,17 @@ impl<F: File> Notes<F> {
                 None => (0, Found::Damage(file.set_aside(&bytes)?)),
             },
         };
-        let mut notes = Self { file, track: track.clone(), number, attachments, length: bytes.len() };
-        notes.reserve(0)?;
-        Ok((notes, found))
+        let mut checkpoints = Self { file, track: track.clone(), number, attachments, length: bytes.len() };
+        checkpoints.reserve(0)?;
+        Ok((checkpoints, found))
     }
 
-    /// The attachment of the last note.
+    /// The attachment of the last checkpoint.
     pub(super) fn attachment(&self) -> &[u8] {
         &self.attachments[(self.number % 2) as usize]
     }
 
-    /// Makes room for attachments of this length in both slots, so that the next note needs no new disk space either.
+    /// Makes room for attachments of this length in both slots, so that the next checkpoint needs no new disk space either.
     fn reserve(&mut self, attached: usize) -> io::Result<()> {
         let needed = 2 * SLOT_BYTES * (1 + attached.div_ceil(SLOT_BYTES));
         if needed > FILE_BYTES_MAX {
@@ -112,17 +112,17 @@ impl<F: File> Notes<F> {
         Ok(())
     }
 
-    /// Writes a note, and waits until it is on the disk. The first one goes into the second slot, so the file's previous content
-    /// stays until that note is safe.
-    pub(super) fn save(&mut self, note: &impl Serialize) -> io::Result<()> {
-        self.save_with(note, Vec::new())
+    /// Writes a checkpoint, and waits until it is on the disk. The first one goes into the second slot, so the file's previous content
+    /// stays until that checkpoint is safe.
+    pub(super) fn save(&mut self, checkpoint: &impl Serialize) -> io::Result<()> {
+        self.save_with(checkpoint, Vec::new())
     }
 
-    /// As [`Notes::save`], with an attachment.
-    pub(super) fn save_with(&mut self, note: &impl Serialize, attachment: Vec<u8>) -> io::Result<()> {
+    /// As [`CheckpointFile::save`], with an attachment.
+    pub(super) fn save_with(&mut self, checkpoint: &impl Serialize, attachment: Vec<u8>) -> io::Result<()> {
         let number = self.number.wrapping_add(1);
         let attached = if attachment.is_empty() { None } else { Some((attachment.len(), hash(&attachment))) };
-        let text = format!("{number} {} {}", self.track, serde_json::to_string(&Line { attached, note })?);
+        let text = format!("{number} {} {}", self.track, serde_json::to_string(&Slot { attached, checkpoint })?);
         let line = format!("{:016x} {text}\n", hash(text.as_bytes()));
         if line.len() > SLOT_BYTES {
             return Err(io::Error::other("the position is too long"));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     File, FileId, Fingerprint,
-    checkpoint_file::{Found, Notes},
+    checkpoint_file::{CheckpointFile, Found},
     lines::{self, Next},
 };
 use crate::legacy;
@@ -210,8 +210,8 @@ fn append(stretches: &mut Vec<Stretch>, next: Stretch, bytes_max: u64) {
 /// The line of a position file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Note {
-    /// What changes with every line. The rest of the [`Journal`] is the note's attachment.
+enum Checkpoint {
+    /// What changes with every line. The rest of the [`Journal`] is the checkpoint's attachment.
     Recent {
         next: u64,
         files: Vec<FileEntry>,
@@ -222,26 +222,26 @@ enum Note {
 
 /// An open position file of a publisher.
 #[derive(Debug)]
-pub(super) struct JournalFile<F>(Notes<F>);
+pub(super) struct JournalFile<F>(CheckpointFile<F>);
 
 impl<F: File> JournalFile<F> {
     /// Reads the file.
     pub(super) fn open(file: F, track: &TrackName) -> io::Result<(Self, Found<Journal>)> {
-        let (notes, found) = Notes::open(file, track)?;
+        let (checkpoints, found) = CheckpointFile::open(file, track)?;
         let found = match found {
-            Found::Note(Note::Legacy(position)) => Found::Note(position.into()),
-            Found::Note(Note::Recent { next, files, stretches }) => {
-                let mut journal: Journal = serde_json::from_slice(notes.attachment())?;
+            Found::Checkpoint(Checkpoint::Legacy(position)) => Found::Checkpoint(position.into()),
+            Found::Checkpoint(Checkpoint::Recent { next, files, stretches }) => {
+                let mut journal: Journal = serde_json::from_slice(checkpoints.attachment())?;
                 journal.next = next;
                 journal.files.extend(files);
                 journal.stretches.extend(stretches);
-                Found::Note(journal)
+                Found::Checkpoint(journal)
             }
             Found::Nothing => Found::Nothing,
             Found::Plain(position) => Found::Plain(position),
             Found::Damage(copy) => Found::Damage(copy),
         };
-        Ok((Self(notes), found))
+        Ok((Self(checkpoints), found))
     }
 
     /// Writes `journal`, and waits until it is on the disk.
@@ -249,6 +249,6 @@ impl<F: File> JournalFile<F> {
         let mut older = Journal { next: 0, ..journal.clone() };
         let files = older.files.split_off(older.files.len().saturating_sub(RECENT));
         let stretches = older.stretches.split_off(older.stretches.len().saturating_sub(RECENT));
-        self.0.save_with(&Note::Recent { next: journal.next, files, stretches }, serde_json::to_vec(&older)?)
+        self.0.save_with(&Checkpoint::Recent { next: journal.next, files, stretches }, serde_json::to_vec(&older)?)
     }
 }

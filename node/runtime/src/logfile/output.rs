@@ -1,6 +1,6 @@
 //! A durable subscriber's output file, with exactly-once appends by checkpointing and deduplication.
 //!
-//! A checkpoint (a *note*) in the position file ties a position in the track to a length of the output, and is written only when
+//! A checkpoint in the position file ties a position in the track to a length of the output, and is written only when
 //! that much is on the disk. After a restart the output may be longer, and the feed delivers these lines again. They are compared
 //! instead of written.
 
@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     File, Fingerprint, Folder, Overlap,
-    checkpoint_file::{Found, Notes},
+    checkpoint_file::{CheckpointFile, Found},
     dedup::TailDedup,
     rotated,
 };
 
 /// A checkpoint is written at the latest after this many bytes, which the feed's history must still hold after a crash.
-const UNNOTED_BYTES_MAX: u64 = 2 * 1024 * 1024;
+const CHECKPOINT_AFTER_BYTES: u64 = 2 * 1024 * 1024;
 /// Maximum number of bytes that are compared. If the output exceeds its checkpoint by more than this plus one object, another
 /// program wrote to it.
 const AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The content of the position file.
 #[derive(Debug, Serialize, Deserialize)]
-struct Note {
+struct Checkpoint {
     /// `None` until the feed has reported a position.
     position: Option<String>,
     /// The digest of the objects before the position. `None` if it is unknown, as in [legacy](crate::legacy) files.
@@ -41,11 +41,11 @@ pub struct OutputFile<D: Folder> {
     name: String,
     file: D::File,
     length: u64,
-    notes: Notes<D::File>,
+    checkpoints: CheckpointFile<D::File>,
     position: Option<Position>,
     digest: Option<Digest>,
     /// The output's length at the last checkpoint; `None` if the checkpoint is up to date.
-    noted_length: Option<u64>,
+    checkpoint_length: Option<u64>,
     /// The output's bytes beyond the checkpoint.
     ahead: Vec<u8>,
     /// Set if there are lines and no position, until the feed has passed them.
@@ -64,7 +64,7 @@ impl<D: Folder> OutputFile<D> {
         has_lines: bool,
         may_be_rotated: bool,
     ) -> io::Result<Self> {
-        let (notes, found) = Notes::open::<Note>(position, track)?;
+        let (checkpoints, found) = CheckpointFile::open::<Checkpoint>(position, track)?;
         let file = folder.create(name)?;
         let length = file.about()?.length;
         let name = name.to_owned();
@@ -73,21 +73,21 @@ impl<D: Folder> OutputFile<D> {
             name,
             file,
             length,
-            notes,
+            checkpoints,
             position: None,
             digest: None,
-            noted_length: None,
+            checkpoint_length: None,
             ahead: Vec::new(),
             dedup: None,
             damaged_copy: None,
         };
-        let mut is_end_noted = false;
+        let mut is_at_checkpoint = false;
         match found {
-            Found::Note(note) => {
-                output.position = note.position.as_ref().and_then(|position| position.parse().ok());
-                output.digest = note.digest;
-                output.recover(&note, has_lines)?;
-                is_end_noted = output.length == note.end.end() && note.end.is_in(&mut output.file);
+            Found::Checkpoint(checkpoint) => {
+                output.position = checkpoint.position.as_ref().and_then(|position| position.parse().ok());
+                output.digest = checkpoint.digest;
+                output.recover(&checkpoint, has_lines)?;
+                is_at_checkpoint = output.length == checkpoint.end.end() && checkpoint.end.is_in(&mut output.file);
             }
             Found::Plain(position) => output.position = Some(position),
             Found::Nothing | Found::Damage(_) => {
@@ -100,19 +100,19 @@ impl<D: Folder> OutputFile<D> {
             }
         }
         // Keep another program's unfinished line, but do not append to that line. A track of bytes may stop anywhere.
-        if has_lines && !is_end_noted && output.length > 0 && output.file.read_at(output.length - 1, 1)? != b"\n" {
+        if has_lines && !is_at_checkpoint && output.length > 0 && output.file.read_at(output.length - 1, 1)? != b"\n" {
             output.write(b"\n")?;
         }
-        output.note()?;
+        output.save_checkpoint()?;
         Ok(output)
     }
 
-    /// Finds what was written after the checkpoint `note`, and truncates any incomplete end.
-    fn recover(&mut self, note: &Note, has_lines: bool) -> io::Result<()> {
-        let mut start = note.end.end();
-        let is_same = self.file.about()?.id.inode == note.inode;
-        if !note.end.is_in(&mut self.file) || start == 0 && !is_same {
-            let Some(rest) = self.rest_of_rotated(note)? else {
+    /// Finds what was written after `checkpoint`, and truncates any incomplete end.
+    fn recover(&mut self, checkpoint: &Checkpoint, has_lines: bool) -> io::Result<()> {
+        let mut start = checkpoint.end.end();
+        let is_same = self.file.about()?.id.inode == checkpoint.inode;
+        if !checkpoint.end.is_in(&mut self.file) || start == 0 && !is_same {
+            let Some(rest) = self.rest_of_rotated(checkpoint)? else {
                 // The writer of this file is unknown, so nothing is truncated.
                 self.ahead = self.file.read_at(0, AHEAD_BYTES_MAX)?;
                 self.ahead.truncate(if has_lines { whole_lines(&self.ahead) } else { 0 });
@@ -139,13 +139,13 @@ impl<D: Folder> OutputFile<D> {
     }
 
     /// The bytes after the checkpoint: the rest of the rotated file that contains it, and all later rotated files.
-    fn rest_of_rotated(&self, note: &Note) -> io::Result<Option<Vec<u8>>> {
+    fn rest_of_rotated(&self, checkpoint: &Checkpoint) -> io::Result<Option<Vec<u8>>> {
         let mut later = Vec::new();
         for rotated in rotated::list(&self.folder, &self.name)?.iter().rev() {
-            let may_have = rotated.about.id.inode == note.inode || rotated.is_usual && note.end.end() > 0;
+            let may_have = rotated.about.id.inode == checkpoint.inode || rotated.is_usual && checkpoint.end.end() > 0;
             let Ok(Some(mut file)) = rotated::open(&self.folder, &rotated.name, rotated.about.id) else { continue };
-            if may_have && note.end.is_in(&mut file) {
-                let mut rest = file.read_at(note.end.end(), AHEAD_BYTES_MAX)?;
+            if may_have && checkpoint.end.is_in(&mut file) {
+                let mut rest = file.read_at(checkpoint.end.end(), AHEAD_BYTES_MAX)?;
                 for mut file in later.into_iter().rev() {
                     rest.append(&mut File::read_at(&mut file, 0, AHEAD_BYTES_MAX - rest.len())?);
                 }
@@ -181,8 +181,8 @@ impl<D: Folder> OutputFile<D> {
         }
         let Some(last) = TailDedup::read(&self.folder, &self.name)? else { return Ok(None) };
         // These lines of the former publication will not come again.
-        let unnoted = std::mem::take(&mut self.ahead).iter().filter(|byte| **byte == b'\n').count();
-        Ok(Some(Overlap::new(last.into_lines(), count.saturating_add(unnoted as u64))))
+        let ahead = std::mem::take(&mut self.ahead).iter().filter(|byte| **byte == b'\n').count();
+        Ok(Some(Overlap::new(last.into_lines(), count.saturating_add(ahead as u64))))
     }
 
     /// Whether the output has lines and no position. The feed should then begin at its oldest line.
@@ -197,7 +197,7 @@ impl<D: Folder> OutputFile<D> {
 
     /// Turns deduplication off, because the feed does not begin at its oldest line.
     pub fn expect_only_new(&mut self) -> io::Result<()> {
-        if self.dedup.take().is_some() { self.note() } else { Ok(()) }
+        if self.dedup.take().is_some() { self.save_checkpoint() } else { Ok(()) }
     }
 
     /// Appends whole objects, after which the durable subscriber is at `position`. After an error the call may be repeated.
@@ -216,13 +216,13 @@ impl<D: Folder> OutputFile<D> {
         } else if same > 0 {
             self.dedup = self.dedup.take().and_then(|dedup| dedup.advance(next_line));
         }
-        self.noted_length.get_or_insert(self.length);
+        self.checkpoint_length.get_or_insert(self.length);
         self.position = position.or(self.position);
         Ok(())
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.noted_length.get_or_insert(self.length);
+        self.checkpoint_length.get_or_insert(self.length);
         if let Err(error) = self.file.write_at(self.length, bytes) {
             if self.file.about()?.length > self.length {
                 self.file.cut(self.length)?;
@@ -242,30 +242,30 @@ impl<D: Folder> OutputFile<D> {
         self.file.sync()?;
         self.file = self.folder.create(&self.name)?;
         self.length = self.file.about()?.length;
-        self.note()
+        self.save_checkpoint()
     }
 
-    /// Whether the checkpoint is out of date, so that [`OutputFile::note`] has work to do.
-    pub const fn is_unnoted(&self) -> bool {
-        self.noted_length.is_some() && self.ahead.is_empty() && self.dedup.is_none()
+    /// Whether the checkpoint is out of date, so that [`OutputFile::save_checkpoint`] has work to do.
+    pub const fn is_checkpoint_outdated(&self) -> bool {
+        self.checkpoint_length.is_some() && self.ahead.is_empty() && self.dedup.is_none()
     }
 
     /// Whether a checkpoint is due now. An empty file has no fingerprint by which a later run could find it after a rotation.
-    pub fn is_note_due(&self) -> bool {
-        self.noted_length.is_some() && self.is_note_due_after(0)
+    pub fn is_checkpoint_due(&self) -> bool {
+        self.checkpoint_length.is_some() && self.is_checkpoint_due_after(0)
     }
 
     /// Whether a checkpoint is due after `bytes` more bytes are appended.
-    pub fn is_note_due_after(&self, bytes: usize) -> bool {
+    pub fn is_checkpoint_due_after(&self, bytes: usize) -> bool {
         let length = self.length + bytes as u64;
-        match self.noted_length.unwrap_or(self.length) {
+        match self.checkpoint_length.unwrap_or(self.length) {
             0 => length > 0,
-            noted => length.saturating_sub(noted) >= UNNOTED_BYTES_MAX,
+            noted => length.saturating_sub(noted) >= CHECKPOINT_AFTER_BYTES,
         }
     }
 
     /// Writes a checkpoint: syncs the output, and then the position.
-    pub fn note(&mut self) -> io::Result<()> {
+    pub fn save_checkpoint(&mut self) -> io::Result<()> {
         // The file's end does not correspond to the position yet, so the previous checkpoint must stay.
         if !self.ahead.is_empty() || self.dedup.is_some() {
             return Ok(());
@@ -274,8 +274,8 @@ impl<D: Folder> OutputFile<D> {
         let about = self.file.about()?;
         let end = Fingerprint::of(&mut self.file, about.length)?;
         let position = self.position.map(|position| position.to_string());
-        self.notes.save(&Note { position, digest: self.digest, inode: about.id.inode, end })?;
-        self.noted_length = None;
+        self.checkpoints.save(&Checkpoint { position, digest: self.digest, inode: about.id.inode, end })?;
+        self.checkpoint_length = None;
         Ok(())
     }
 }

@@ -114,7 +114,7 @@ impl<D: Folder> Tail<D> {
             )));
         }
         let (journal, start) = match found {
-            Found::Note(journal) => (journal, None),
+            Found::Checkpoint(journal) => (journal, None),
             Found::Plain(_) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it belongs to a subscriber")),
             Found::Nothing => (Journal::default(), Some(start)),
             Found::Damage(_) => (Journal::default(), Some(Start::default())),

@@ -137,7 +137,7 @@ impl Target for FileTarget {
             self.problems.end(&self.track);
             eprintln!("{} has free space again", self.path.display());
         }
-        if self.file.is_note_due() {
+        if self.file.is_checkpoint_due() {
             self.commit()?;
         }
         reports.written.send_replace(batch.objects);
@@ -145,15 +145,15 @@ impl Target for FileTarget {
     }
 
     fn commits_after(&self, batch: &Batch) -> bool {
-        self.file.is_note_due_after(batch.bytes.len())
+        self.file.is_checkpoint_due_after(batch.bytes.len())
     }
 
     fn has_uncommitted(&self) -> bool {
-        self.file.is_unnoted()
+        self.file.is_checkpoint_outdated()
     }
 
     fn commit(&mut self) -> io::Result<()> {
-        self.file.note()
+        self.file.save_checkpoint()
     }
 
     fn reopen(&mut self) -> io::Result<()> {
@@ -162,7 +162,7 @@ impl Target for FileTarget {
     }
 
     fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
-        result.and_then(|()| if self.file.is_unnoted() { self.file.note() } else { Ok(()) }).map(|()| true).map_err(
+        result.and_then(|()| if self.file.is_checkpoint_outdated() { self.file.save_checkpoint() } else { Ok(()) }).map(|()| true).map_err(
             |error| {
                 let message = format!("cannot write {}: {error}", self.path.display());
                 Failure::internal(message, "the next run resumes where the file ends")

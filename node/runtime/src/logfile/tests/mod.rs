@@ -306,11 +306,11 @@ fn an_output_has_each_line_once_whatever_comes_again() {
                         most = most.max(end);
                     }
                     disk.is_full.set(false);
-                    if output.is_note_due() {
-                        output.note().expect("it is noted");
+                    if output.is_checkpoint_due() {
+                        output.save_checkpoint().expect("it is noted");
                     }
                 }
-                5 => output.note().expect("it is noted"),
+                5 => output.save_checkpoint().expect("it is noted"),
                 6 => disk.rotate(rng.bool(), rng.bool()),
                 _ => {
                     if rng.bool() {
@@ -514,7 +514,7 @@ fn after_a_fork_an_output_gets_every_new_line_and_no_unique_one_twice() {
             || OutputFile::open(sink.clone(), "log", sink.file("position"), &track(), true, true).expect("it opens");
         let mut output = open();
         output.append(&had[..noted].concat(), Some(Position::new(7, noted as u64))).expect("it is written");
-        output.note().expect("it is noted");
+        output.save_checkpoint().expect("it is noted");
         if rng.bool() {
             sink.rotate(false, rng.bool());
         }
@@ -563,7 +563,7 @@ fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
     let digest = "7:1:2:345".parse().expect("valid");
     output.append(b"2\n", Some(Position::new(7, 2))).expect("it is written");
     output.set_digest(digest);
-    output.note().expect("it is noted");
+    output.save_checkpoint().expect("it is noted");
     assert_eq!((open().digest(), disk.all()), (Some(digest), b"1\n2\n".to_vec()));
 }
 
