@@ -44,7 +44,7 @@ pub(crate) struct Journal {
     pub(crate) earlier_until_ns: Option<u64>,
     /// The date of the newest rotated file that preceded the publication. No warning is needed if such a file cannot be read.
     pub(crate) earlier_ns: u64,
-    /// The date of the newest rotated file at the last survey.
+    /// The date of the newest rotated file at the last scan.
     pub(crate) rotated_ns: u64,
     /// The paths beside which the log's files have been found, apart from its own: a link's target, or logrotate's `olddir`.
     pub(crate) places: Vec<String>,

@@ -18,7 +18,7 @@ mod names;
 mod output;
 mod overlap;
 mod rotated;
-mod survey;
+mod scan;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,7 @@ pub use self::{
     names::log_name,
     output::OutputFile,
     overlap::Overlap,
-    survey::Start,
+    scan::Start,
     tail::{Tail, Warning},
 };
 

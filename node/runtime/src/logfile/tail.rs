@@ -22,7 +22,7 @@ use super::{
     journal::{FileEntry, Journal, JournalFile, Publication, Role, Stretch},
     lines::{self, Lines, Next},
     names, rotated,
-    survey::{Findings, Sighting, Start, Survey},
+    scan::{Findings, Scan, Sighting, Start},
 };
 
 /// The retention is recorded in about this many stretches. Finding a line means reading one.
@@ -32,8 +32,8 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(1500);
 const SYNC_BURST: u32 = 4;
 /// This many pending bytes trigger a sync regardless of the interval.
 const SYNC_BYTES: usize = 256 * 1024;
-/// The interval at which the folder is surveyed while the log's own file shows no change.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the folder is scanned while the log's own file shows no change.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// A log that was not looked at for so long may have been rotated more than once.
 const UNWATCHED: Duration = Duration::from_secs(5);
 /// No rotation takes this long.
@@ -84,11 +84,11 @@ pub struct Tail<D: Folder> {
     reach: u64,
     sightings: BTreeMap<u64, Sighting<D::File>>,
     readings: BTreeMap<u64, Reading>,
-    /// The log's own file at the last survey, and the time for the next one; `None` if that is due.
-    surveyed: Option<(Option<FileStat>, Instant)>,
-    /// When the log was last looked at; `None` if files may have come and gone since the last survey.
+    /// The log's own file at the last scan, and the time for the next one; `None` if that is due.
+    last_scan: Option<(Option<FileStat>, Instant)>,
+    /// When the log was last looked at; `None` if files may have come and gone since the last scan.
     watched_at: Option<Instant>,
-    /// Since when every survey has met a rotation.
+    /// Since when every scan has met a rotation.
     unsettled_since: Option<Instant>,
     /// The unreadable files that the user was already warned of.
     unreadable: Vec<FileId>,
@@ -131,7 +131,7 @@ impl<D: Folder> Tail<D> {
             reach,
             sightings: BTreeMap::new(),
             readings: BTreeMap::new(),
-            surveyed: None,
+            last_scan: None,
             watched_at: None,
             unsettled_since: None,
             unreadable: Vec::new(),
@@ -139,7 +139,7 @@ impl<D: Folder> Tail<D> {
         };
         if start.is_some() {
             tail.journal.earlier_until_ns = Some(u64::MAX);
-            tail.survey_now(now)?;
+            tail.scan_now(now)?;
             tail.save()?;
         }
         Ok(tail)
@@ -160,16 +160,16 @@ impl<D: Folder> Tail<D> {
         self.journal.repeats.map(|(epoch, id)| Position::new(epoch, id))
     }
 
-    /// The paths of the log's files, relative to its folder, as the last survey found them.
+    /// The paths of the log's files, relative to its folder, as the last scan found them.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         self.sightings.values().filter_map(|sighting| Some(sighting.named.as_ref()?.0.as_str()))
     }
 
-    /// Whether the last survey has found neither the log nor the newest file that it has had.
+    /// Whether the last scan has found neither the log nor the newest file that it has had.
     pub fn is_missing(&self) -> bool {
         let newest = self.journal.files.iter().rfind(|known| known.role != Role::Copy);
         let has_name = newest.and_then(|known| self.sightings.get(&known.key)).is_some_and(|it| it.named.is_some());
-        !has_name && self.surveyed.is_some_and(|(current, _)| current.is_none())
+        !has_name && self.last_scan.is_some_and(|(current, _)| current.is_none())
     }
 
     /// Whether lines were lost unread. The subscribers learn of that through the next [`Tail::resume`].
@@ -209,7 +209,7 @@ impl<D: Folder> Tail<D> {
         self.journal = journal;
         self.sightings.clear();
         self.readings.clear();
-        self.surveyed = None;
+        self.last_scan = None;
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl<D: Folder> Tail<D> {
         }
         self.gather(now)?;
         if self.unsent.is_empty() {
-            self.survey_now(now)?;
+            self.scan_now(now)?;
             self.gather(now)?;
         }
         self.release()
@@ -277,8 +277,8 @@ impl<D: Folder> Tail<D> {
         self.watched_at = is_watched.then_some(now);
         let current = self.folder.about(&self.name)?;
         let is_due =
-            self.surveyed.is_none_or(|(then, until)| now >= until || then != current && !self.is_known(current));
-        if (is_due || !is_watched) && !self.survey(now)? {
+            self.last_scan.is_none_or(|(then, until)| now >= until || then != current && !self.is_known(current));
+        if (is_due || !is_watched) && !self.scan(now)? {
             if now < *self.unsettled_since.get_or_insert(now) + UNSETTLED_MAX {
                 return Ok(());
             }
@@ -290,12 +290,12 @@ impl<D: Folder> Tail<D> {
         let first =
             self.journal.files.iter().position(|known| last.is_some_and(|it| it.file == known.key)).unwrap_or(0);
         let mut index = first;
-        while index < self.journal.files.len() && self.unsent.len() < SYNC_BYTES && self.surveyed.is_some() {
+        while index < self.journal.files.len() && self.unsent.len() < SYNC_BYTES && self.last_scan.is_some() {
             match self.peek(now, index)? {
                 // A writer may have added to an older file just before it changed to this one.
                 Some(Next::Lines(_)) if self.has_lines(now, first..index)? => index = first,
                 Some(Next::Lines(lines)) => self.take(now, index, lines)?,
-                Some(Next::Changed) => self.surveyed = None,
+                Some(Next::Changed) => self.last_scan = None,
                 Some(Next::Rest(rest)) => {
                     self.rest_at_end(now, index, rest.is_none_or(|(_, bytes)| !bytes.is_empty()))?;
                     index += 1;
@@ -423,17 +423,17 @@ impl<D: Folder> Tail<D> {
         Ok(())
     }
 
-    /// Opens a file where the last survey found it; `None` if it is not there any more.
+    /// Opens a file where the last scan found it; `None` if it is not there any more.
     fn open_by_name(&self, key: u64) -> io::Result<Option<D::File>> {
         let Some((path, about)) = self.sightings.get(&key).and_then(|it| it.named.as_ref()) else { return Ok(None) };
         rotated::open(&self.folder, path, about.id)
     }
 
-    /// Surveys the log's files without delay, also while a rotation is under way.
-    pub fn survey_now(&mut self, now: Instant) -> io::Result<()> {
+    /// Scans the log's files without delay, also while a rotation is under way.
+    pub fn scan_now(&mut self, now: Instant) -> io::Result<()> {
         self.watched_at.take_if(|at| now >= *at + UNWATCHED);
         for _ in 0..rotated::LISTINGS_MAX {
-            if self.survey(now)? {
+            if self.scan(now)? {
                 break;
             }
         }
@@ -441,13 +441,12 @@ impl<D: Folder> Tail<D> {
     }
 
     /// Reconciles the journal with the disk. Returns `false` if a rotation was under way.
-    fn survey(&mut self, now: Instant) -> io::Result<bool> {
-        self.surveyed = None;
+    fn scan(&mut self, now: Instant) -> io::Result<bool> {
+        self.last_scan = None;
         let current = self.folder.about(&self.name)?;
         let is_watched = self.watched_at.is_some();
-        let survey =
-            Survey::new((&self.folder, &self.name), &self.journal, &mut self.sightings, is_watched, &self.start);
-        let Some(findings) = survey.run()? else { return Ok(false) };
+        let scan = Scan::new((&self.folder, &self.name), &self.journal, &mut self.sightings, is_watched, &self.start);
+        let Some(findings) = scan.run()? else { return Ok(false) };
         let has_lost = self.report_losses(&findings, current.is_some());
         self.report_skips(&findings);
         let Findings { mut journal, mut named, stale, gone, .. } = findings;
@@ -473,7 +472,7 @@ impl<D: Folder> Tail<D> {
         }
         self.is_unsaved |= journal != self.journal;
         self.journal = journal;
-        self.surveyed = Some((current, now + SURVEY_INTERVAL));
+        self.last_scan = Some((current, now + SCAN_INTERVAL));
         self.watched_at = Some(now);
         Ok(true)
     }
@@ -561,7 +560,7 @@ impl<D: Folder> Tail<D> {
     }
 
     fn recent_lines(&mut self, now: Instant) -> io::Result<History<D::File>> {
-        self.survey_now(now)?;
+        self.scan_now(now)?;
         self.release()?;
         let (mut stretches, mut files, mut bytes) = (VecDeque::new(), BTreeMap::new(), 0);
         for stretch in self.journal.stretches.iter().rev() {
@@ -578,7 +577,7 @@ impl<D: Folder> Tail<D> {
 
     /// Lines that [`Tail::read`] has returned, beginning with the first from the id `from` on that the files still have.
     pub fn lines_from(&mut self, now: Instant, from: u64) -> io::Result<History<D::File>> {
-        self.survey_now(now)?;
+        self.scan_now(now)?;
         let all = &self.journal.stretches;
         let mut begins = self.journal.next.saturating_sub(all.iter().map(|stretch| stretch.lines).sum());
         let (mut stretches, mut files) = (VecDeque::new(), BTreeMap::new());
@@ -593,14 +592,14 @@ impl<D: Folder> Tail<D> {
                 break;
             }
         }
-        if self.surveyed.is_none() {
+        if self.last_scan.is_none() {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "a rotation is under way"));
         }
         Ok(History::new(stretches, files, begins, from))
     }
 
     /// Adds the file of `stretch` to `files`. Returns `false` if it is gone, or no longer has the stretch. Fails with
-    /// [`io::ErrorKind::Interrupted`] if it has moved since the survey.
+    /// [`io::ErrorKind::Interrupted`] if it has moved since the scan.
     fn open_for(&self, stretch: &Stretch, files: &mut BTreeMap<u64, D::File>) -> io::Result<bool> {
         if files.contains_key(&stretch.file) {
             return Ok(true);
@@ -613,7 +612,7 @@ impl<D: Folder> Tail<D> {
             opened => opened?,
         };
         let Some(mut file) = opened else {
-            return if self.surveyed.is_some() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
+            return if self.last_scan.is_some() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
         };
         let is_usable = stretch.end.is_in(&mut file);
         if is_usable {

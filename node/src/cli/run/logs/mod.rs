@@ -245,7 +245,7 @@ impl Shipper {
             let mut tail = running.tail.lock();
             let has_any = |tail: &log::DiskTail| tail.paths().any(|name| files.contains(name));
             // After a failure, the next search decides.
-            has_any(&tail) || tail.survey_now(Instant::now()).is_err() || has_any(&tail)
+            has_any(&tail) || tail.scan_now(Instant::now()).is_err() || has_any(&tail)
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::Survey;
+use super::Scan;
 use crate::logfile::{
     File, Folder,
     journal::{FileEntry, Role},
@@ -12,7 +12,7 @@ use crate::logfile::{
 /// Maximum number of folders in which a file is sought that has left the log's folder.
 const FOLDERS_MAX: usize = 512;
 
-impl<D: Folder> Survey<'_, D> {
+impl<D: Folder> Scan<'_, D> {
     /// Looks for a file that has left the known folders, as with logrotate's `olddir`. Returns the place where it is.
     pub(super) fn search_elsewhere(&self) -> io::Result<Option<String>> {
         let is_sought = |index: &usize| {
@@ -49,7 +49,7 @@ impl<D: Folder> Survey<'_, D> {
         Ok(None)
     }
 
-    /// Whether `file` has the content of `known`, or may be a [short copy](Survey::is_short_copy) of it.
+    /// Whether `file` has the content of `known`, or may be a [short copy](Scan::is_short_copy) of it.
     fn is_like(&self, known: &FileEntry, file: &mut D::File) -> bool {
         let mut is_short = || file.read_at(known.length().saturating_sub(1), 1).is_ok_and(|rest| rest.is_empty());
         let may_be_short = self.is_watched && is_short();

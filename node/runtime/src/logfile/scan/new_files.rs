@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{Candidate, Rank, SAMPLE_BYTES, Survey, learn};
+use super::{Candidate, Rank, SAMPLE_BYTES, Scan, learn};
 use crate::logfile::{
     File, FileId, Fingerprint, Folder,
     journal::{FileEntry, Role},
@@ -12,7 +12,7 @@ use crate::logfile::{
 /// This many of the last bytes read are compared to recognise a new file as an edited version of the log.
 const COMPARED_BYTES: u64 = 256;
 
-impl<D: Folder> Survey<'_, D> {
+impl<D: Folder> Scan<'_, D> {
     /// Adds entries for the files that belong to the log and have none.
     pub(super) fn enter_new_files(&mut self) -> io::Result<()> {
         let first_rotated = self.first_rotated();
@@ -71,9 +71,9 @@ impl<D: Folder> Survey<'_, D> {
     /// What to do with a file that has no entry.
     fn judge(&self, at: usize, first_rotated: Option<usize>, is_rotated: bool) -> Kind {
         let candidate = &self.candidates[at];
-        let is_first_survey = self.journal.earlier_until_ns.is_some();
-        if candidate.is_current() || is_first_survey && self.is_wanted(at) {
-            return if is_first_survey && self.start.at_end { Kind::Past } else { Kind::Unread };
+        let is_first_scan = self.journal.earlier_until_ns.is_some();
+        if candidate.is_current() || is_first_scan && self.is_wanted(at) {
+            return if is_first_scan && self.start.at_end { Kind::Past } else { Kind::Unread };
         }
         let rank = self.rank(at);
         if rank == Rank::Other {
@@ -81,7 +81,7 @@ impl<D: Folder> Survey<'_, D> {
         }
         if rank == Rank::Numbered {
             // No file has shown yet how this log is rotated, so such a name counts if it appears with a rotation.
-            if is_first_survey {
+            if is_first_scan {
                 return Kind::Foreign;
             }
             return if is_rotated && self.journal.shapes.is_empty() { Kind::Unread } else { Kind::Other };

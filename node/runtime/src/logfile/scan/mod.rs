@@ -1,4 +1,4 @@
-//! Rotation detection: a scan (*survey*) that matches the files on disk to the entries of the [`Journal`], and finds new files.
+//! Rotation detection: a scan that matches the files on disk to the entries of the [`Journal`], and finds new files.
 //!
 //! A file is recognised by its inode together with its content, or by its content alone once it was copied or compressed.
 //! Each entry gets at most one file, so equal headers cannot make a new file pass for one that was read.
@@ -39,13 +39,13 @@ pub struct Start {
 /// What this process has seen of a known file.
 #[derive(Debug)]
 pub(super) struct Sighting<F> {
-    /// Where the last survey found the file, and its metadata; `None` if it has no name any more.
+    /// Where the last scan found the file, and its metadata; `None` if it has no name any more.
     pub(super) named: Option<(String, FileStat)>,
     /// The file while it is being read. It may have been deleted since.
     pub(super) open: Option<F>,
 }
 
-/// The result of a survey.
+/// The result of a scan.
 #[derive(Debug)]
 pub(super) struct Findings {
     pub(super) journal: Journal,
@@ -55,7 +55,7 @@ pub(super) struct Findings {
     pub(super) stale: BTreeSet<u64>,
     /// The entries whose content was not found in any file. They have been taken out of the journal.
     pub(super) gone: Vec<FileEntry>,
-    /// Whether a file still exists that had been rotated by the last survey.
+    /// Whether a file still exists that had been rotated by the last scan.
     pub(super) has_old_file: bool,
     /// The rotated files that may have lines for the publication, and that this user may not read.
     pub(super) unreadable: Vec<(String, FileId)>,
@@ -70,7 +70,7 @@ struct Candidate {
     about: FileStat,
     /// How well its name fits the log before anything is learned.
     rank: Rank,
-    /// Whether it lies in a place that was not known before this survey.
+    /// Whether it lies in a place that was not known before this scan.
     is_in_new_place: bool,
     /// The key of its entry.
     key: Option<u64>,
@@ -86,7 +86,7 @@ impl Candidate {
 }
 
 /// One scan of a log's files. It changes nothing but its own copy of the journal.
-pub(super) struct Survey<'a, D: Folder> {
+pub(super) struct Scan<'a, D: Folder> {
     folder: &'a D,
     name: &'a str,
     sightings: &'a mut BTreeMap<u64, Sighting<D::File>>,
@@ -100,7 +100,7 @@ pub(super) struct Survey<'a, D: Folder> {
     stale: BTreeSet<u64>,
 }
 
-impl<'a, D: Folder> Survey<'a, D> {
+impl<'a, D: Folder> Scan<'a, D> {
     pub(super) fn new(
         (folder, name): (&'a D, &'a str),
         journal: &'a Journal,
@@ -122,7 +122,7 @@ impl<'a, D: Folder> Survey<'a, D> {
         }
     }
 
-    /// `None` if a rotation was under way, so that the survey must be repeated.
+    /// `None` if a rotation was under way, so that the scan must be repeated.
     pub(super) fn run(mut self) -> io::Result<Option<Findings>> {
         if let Some(target) = self.folder.link_target(self.name)? {
             let (parent, name) = names::split(&target);
@@ -217,7 +217,7 @@ impl<'a, D: Folder> Survey<'a, D> {
         gone
     }
 
-    /// Whether the files are still as the survey has found them.
+    /// Whether the files are still as the scan has found them.
     fn is_unchanged(&self, listing: &[Rotated]) -> io::Result<bool> {
         let found = self.candidates.last().filter(|it| it.is_current());
         let mut current = self.folder.open(self.name)?;

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::{Rank, Survey};
+use super::{Rank, Scan};
 use crate::logfile::{File, Folder, journal::Role};
 
 /// An unmatched file that begins with an entry's first line.
@@ -17,7 +17,7 @@ struct Lookalike {
     has_more: bool,
 }
 
-impl<D: Folder> Survey<'_, D> {
+impl<D: Folder> Scan<'_, D> {
     /// Call it once all other entries have their files, since these show the order.
     pub(super) fn match_header_only(&mut self, only_rotated: bool) -> io::Result<()> {
         for find in [Self::unchanged, Self::next_in_order] {

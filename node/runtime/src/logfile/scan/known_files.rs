@@ -4,14 +4,14 @@ use std::{cmp::Reverse, io};
 
 use banyan_gossip::sort;
 
-use super::{Candidate, Rank, SAMPLE_BYTES, Survey};
+use super::{Candidate, Rank, SAMPLE_BYTES, Scan};
 use crate::logfile::{
     File, Folder,
     journal::{FileEntry, Role},
     lines, names,
 };
 
-impl<D: Folder> Survey<'_, D> {
+impl<D: Folder> Scan<'_, D> {
     pub(super) fn match_by_inode(&mut self, index: usize) -> io::Result<()> {
         let known = self.journal.files[index];
         let sighting = self.sightings.get_mut(&known.key);
