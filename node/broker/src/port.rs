@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_mqtt::{ConnectionId, Disk, Server};
-use banyan_runtime::topics::{Hub, Pulse};
+use banyan_runtime::topics::{Hub, StallDetector};
 use banyan_system::{lock, logging};
 use banyan_topics::{Now, Topics};
 use tokio::sync::{Notify, Semaphore};
@@ -40,7 +40,7 @@ struct State {
     wakers: BTreeMap<ConnectionId, Arc<Notify>>,
     /// For other lines and for warnings.
     budgets: [LogBudget; 2],
-    pulse: Pulse,
+    stalls: StallDetector,
 }
 
 /// A token bucket for lines in the log.
@@ -57,7 +57,7 @@ impl Port {
         let called = hub.with(|_, now| now);
         let server = Server::new(settings.access.clone(), settings.limits, called);
         let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
-        let state = Mutex::new(State { server, wakers: BTreeMap::new(), budgets, pulse: Pulse::new(called) });
+        let state = Mutex::new(State { server, wakers: BTreeMap::new(), budgets, stalls: StallDetector::new(called) });
         let close_permits = Semaphore::new(CLOSING_MAX);
         let port = Arc::new(Self { hub: Arc::clone(hub), state, woken: Arc::default(), close_permits });
         port.read_disk();
@@ -83,7 +83,7 @@ impl Port {
         let state = &mut *lock(&self.state);
         let due = state.server.poll_timeout();
         let result = self.hub.with(|topics, now| {
-            if let Some(began) = state.pulse.stall_start(now, 3 * HEARTBEAT) {
+            if let Some(began) = state.stalls.stall_start(now, 3 * HEARTBEAT) {
                 state.server.handle_stall(topics, now, began);
             }
             call(&mut state.server, topics, now)

@@ -1,6 +1,6 @@
 //! The file `topics-log`, which keeps a node's recent messages across a graceful restart. It is removed once it is read.
 //!
-//! Its [body](super::sealed) has the node's id, the time of the stop, and the log of each epoch. An MQTT server saves the logs
+//! Its [body](super::checksummed) has the node's id, the time of the stop, and the log of each epoch. An MQTT server saves the logs
 //! with its sessions instead.
 
 use std::{fs, path::Path, time::Duration};
@@ -8,10 +8,11 @@ use std::{fs, path::Path, time::Duration};
 use banyan_system::logging;
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 
-use super::sealed::Sealed;
+use super::checksummed::ChecksummedFile;
 
 /// The logs of eight epochs with the default size take half of `bytes_max`.
-const FILE: Sealed = Sealed { name: "topics-log", header: b"banyan-topics-log 1\n", bytes_max: 512 << 20 };
+const FILE: ChecksummedFile =
+    ChecksummedFile { name: "topics-log", header: b"banyan-topics-log 1\n", bytes_max: 512 << 20 };
 
 /// The body of the file; `None` if there is nothing to save.
 pub(super) fn pack(topics: &Topics, now: Now) -> Option<Vec<u8>> {

@@ -3,13 +3,13 @@
 //! The state machine is behind one lock. Programs and stream tasks take that lock directly, so no message passes through the
 //! core task. The core only supplies rows and links (`core/subsystems/topics.rs`).
 
+mod checksummed;
 mod handles;
 mod logs;
 mod names;
 mod problems;
-mod pulse;
 mod questions;
-mod sealed;
+mod stall;
 mod store;
 mod streams;
 mod writers;
@@ -40,7 +40,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use banyan_library::Target;
 pub(crate) use problems::WRITER_ABSENT;
 
-pub use self::pulse::Pulse;
+pub use self::stall::StallDetector;
 pub use self::{
     handles::{ListenOptions, Listener, Marks, PutOptions, Receipts},
     questions::{Answers, AskOptions, Responder},
@@ -58,7 +58,7 @@ const HANDOVER: Duration = Duration::from_secs(3);
 /// The interval between checks of whether the readers have confirmed.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
 /// The timer task calls the state machine at least this often. A pause of twice this time is a stall.
-const PULSE: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request from a topics task to the core task.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ struct State {
     advert: Option<Vec<u8>>,
     /// The deadline until which the timer task sleeps.
     timer: Instant,
-    pulse: Pulse,
+    stalls: StallDetector,
 }
 
 fn now() -> Now {
@@ -196,7 +196,7 @@ impl Hub {
             streams: BTreeMap::new(),
             advert: None,
             timer: Instant::now(),
-            pulse: Pulse::new(now()),
+            stalls: StallDetector::new(now()),
         };
         if has_lost_values && !state.topics.has_lost_values() {
             logging::info!(
@@ -263,7 +263,7 @@ impl Hub {
         let mut state = lock(&self.state);
         let now = now();
         // Check before the call, which may be a request that was queued during the stall.
-        if state.pulse.stall_start(now, 2 * PULSE).is_some() {
+        if state.stalls.stall_start(now, 2 * TICK_INTERVAL).is_some() {
             state.topics.note_stall(now);
         }
         (state, now)
@@ -310,7 +310,7 @@ impl Hub {
 
     /// Whether the machine woke from sleep less than `time` ago.
     pub(crate) fn has_woken_within(self: &Arc<Self>, time: Duration) -> bool {
-        self.with_state(|state, _| state.pulse.has_woken_within(time))
+        self.with_state(|state, _| state.stalls.has_woken_within(time))
     }
 
     /// Passes the peer table and this node's `tags` to the state machine.
@@ -357,8 +357,8 @@ impl Hub {
         loop {
             let (advert, due) = self.with_state(|state, now| {
                 state.topics.handle_timeout(now);
-                let next_pulse = now.at + PULSE;
-                state.timer = state.topics.poll_timeout().map_or(next_pulse, |due| due.min(next_pulse));
+                let next_tick = now.at + TICK_INTERVAL;
+                state.timer = state.topics.poll_timeout().map_or(next_tick, |due| due.min(next_tick));
                 (state.advert.take(), state.timer)
             });
             if let Some(advert) = advert {

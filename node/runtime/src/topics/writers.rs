@@ -1,6 +1,6 @@
 //! The file `topics-writers`, which keeps a node's records of writers (its *notes*) across a restart or a crash.
 //!
-//! Its [body](super::sealed) has the name of the mesh, the time of saving, the notes, the length of the file `values`
+//! Its [body](super::checksummed) has the name of the mesh, the time of saving, the notes, the length of the file `values`
 //! at an orderly stop (else 0), and the [names](super::names).
 
 use std::{
@@ -14,11 +14,11 @@ use banyan_system::{logging, spawn_blocking};
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{Hub, State, names::Directory, sealed::Sealed};
+use super::{Hub, State, checksummed::ChecksummedFile, names::Directory};
 
 /// The maximum number of notes, with the largest sets of levels and tags, take half of `bytes_max`.
-pub(super) const FILE: Sealed =
-    Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
+pub(super) const FILE: ChecksummedFile =
+    ChecksummedFile { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
 /// The pause after a save, for each byte of the file. The notes of a large mesh change often.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
 /// The longest time for which a slow disk delays a message that is not a last value.

@@ -8,16 +8,16 @@ use banyan_topics::Now;
 /// A stall of this length counts as a system sleep. Shorter stalls come from load, and suppress no problems.
 const SLEEP_MIN: Duration = Duration::from_secs(5);
 
-/// The time of the last call.
+/// Remembers the time of the last call.
 #[derive(Debug)]
-pub struct Pulse {
+pub struct StallDetector {
     last: Now,
     /// When the last sleep has ended.
     woken: Option<Instant>,
 }
 
-impl Pulse {
-    /// A pulse whose last call was at `now`.
+impl StallDetector {
+    /// A detector whose last call was at `now`.
     pub const fn new(now: Now) -> Self {
         Self { last: now, woken: None }
     }
@@ -47,8 +47,8 @@ mod tests {
     fn a_stall_shows_on_either_clock_and_a_clock_that_is_set_back_hides_none() {
         let start = Instant::now();
         let at = |seconds, unix_s: u64| Now { at: start + Duration::from_secs(seconds), unix_us: unix_s * 1_000_000 };
-        let mut pulse = Pulse::new(at(0, 100));
-        let pause = |now: Now| Some((now.at - pulse.stall_start(now, Duration::from_secs(2))?).as_secs());
+        let mut stalls = StallDetector::new(at(0, 100));
+        let pause = |now: Now| Some((now.at - stalls.stall_start(now, Duration::from_secs(2))?).as_secs());
         assert_eq!([at(1, 101), at(9, 50), at(10, 55)].map(pause), [None, Some(8), Some(5)]);
     }
 
@@ -56,11 +56,11 @@ mod tests {
     fn only_a_long_stall_is_a_sleep() {
         let start = Instant::now();
         let at = |seconds: u64| Now { at: start + Duration::from_secs(seconds), unix_us: seconds * 1_000_000 };
-        let mut pulse = Pulse::new(at(0));
+        let mut stalls = StallDetector::new(at(0));
         for (seconds, is_stall, has_woken) in [(3, true, false), (60, true, true), (61, false, true), (64, true, false)]
         {
-            assert_eq!(pulse.stall_start(at(seconds), Duration::from_secs(2)).is_some(), is_stall);
-            assert_eq!(pulse.has_woken_within(Duration::from_secs(2)), has_woken, "{seconds}");
+            assert_eq!(stalls.stall_start(at(seconds), Duration::from_secs(2)).is_some(), is_stall);
+            assert_eq!(stalls.has_woken_within(Duration::from_secs(2)), has_woken, "{seconds}");
         }
     }
 }

@@ -7,13 +7,13 @@ use banyan_system::state_file::{Loss, StateFile};
 
 /// One kind of file in the data directory.
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(super) struct ChecksummedFile {
     pub(super) name: &'static str,
     pub(super) header: &'static [u8],
     pub(super) bytes_max: u64,
 }
 
-impl Sealed {
+impl ChecksummedFile {
     pub(super) fn file(&self, data_dir: &Path) -> StateFile {
         StateFile::new(data_dir.join(self.name), self.bytes_max)
     }
@@ -30,15 +30,15 @@ impl Sealed {
 
     /// Replaces the file, and syncs it.
     pub(super) fn save(&self, data_dir: &Path, body: &[u8]) -> io::Result<()> {
-        self.file(data_dir).write(&self.seal(body))
+        self.file(data_dir).write(&self.with_checksum(body))
     }
 
     /// Replaces the file, so that it outlives a crash of the process. Returns the file, which is not synced yet.
     pub(super) fn replace(&self, data_dir: &Path, body: &[u8]) -> io::Result<File> {
-        self.file(data_dir).write_unsynced(&self.seal(body))
+        self.file(data_dir).write_unsynced(&self.with_checksum(body))
     }
 
-    fn seal(&self, body: &[u8]) -> Vec<u8> {
+    fn with_checksum(&self, body: &[u8]) -> Vec<u8> {
         [self.header, blake3::hash(body).as_bytes(), body].concat()
     }
 }
@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    const KIND: Sealed = Sealed { name: "kind", header: b"banyan-kind 1\n", bytes_max: 1024 };
+    const KIND: ChecksummedFile = ChecksummedFile { name: "kind", header: b"banyan-kind 1\n", bytes_max: 1024 };
 
     #[test]
     fn a_file_without_its_seal_is_set_aside() {
