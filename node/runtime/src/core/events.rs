@@ -73,7 +73,7 @@ impl Core {
 
     /// Records that another node uses this node's identity key.
     pub(super) fn on_duplicate_identity(&mut self) {
-        self.mismatches.doubled(Instant::now());
+        self.mismatches.duplicated(Instant::now());
     }
 
     fn gossip_event(&self, event: &banyan_gossip::Event) -> Option<Event> {

@@ -37,7 +37,7 @@ pub(super) struct Mismatches {
     refusals: BTreeMap<String, (u64, Instant)>,
     instances: BTreeMap<PeerId, Instances>,
     /// When this node last noticed another node with the same identity key.
-    doubled: Option<Instant>,
+    duplicated: Option<Instant>,
 }
 
 /// The current and the previous process instance of a peer.
@@ -117,13 +117,13 @@ impl Mismatches {
     }
 
     /// Records that another node has this node's key.
-    pub(super) const fn doubled(&mut self, now: Instant) {
-        self.doubled = Some(now);
+    pub(super) const fn duplicated(&mut self, now: Instant) {
+        self.duplicated = Some(now);
     }
 
     /// Whether another node was recently seen with this node's key.
-    pub(super) fn is_doubled(&self, now: Instant) -> bool {
-        self.doubled.is_some_and(|at| now.saturating_duration_since(at) < REPORT_DURATION)
+    pub(super) fn is_duplicated(&self, now: Instant) -> bool {
+        self.duplicated.is_some_and(|at| now.saturating_duration_since(at) < REPORT_DURATION)
     }
 
     /// The reasons for recently refused greetings, each with its count.

@@ -47,13 +47,13 @@ pub(super) struct Roster {
 #[derive(Debug)]
 struct Gone {
     since: Instant,
-    fate: Fate,
+    departure: Departure,
     view: Peer,
 }
 
 /// How a peer disappeared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Departure {
     /// It was shut down gracefully, or is forgotten.
     Left,
     /// It is dead, and that says nothing about this node's connection.
@@ -78,14 +78,17 @@ impl Roster {
         let mut gone = BTreeMap::new();
         for SavedGone { since_ms, has_left, is_cut_off, view } in saved.gone.iter().take(PEERS_MAX) {
             let Ok(peer) = view.peer_id.parse() else { continue };
-            let fate = if *has_left {
-                Fate::Left
+            let departure = if *has_left {
+                Departure::Left
             } else if *is_cut_off && has_restarted {
-                Fate::CutOff
+                Departure::CutOff
             } else {
-                Fate::Dead
+                Departure::Dead
             };
-            gone.insert(peer, Gone { since: now.checked_sub(age(*since_ms)).unwrap_or(now), fate, view: view.clone() });
+            gone.insert(
+                peer,
+                Gone { since: now.checked_sub(age(*since_ms)).unwrap_or(now), departure, view: view.clone() },
+            );
         }
         let former = saved.live.iter().chain(&saved.unseen).take(PEERS_MAX).cloned().collect();
         let expected =
@@ -101,7 +104,8 @@ impl Roster {
 
     /// Whether it is time for [`Self::save`].
     pub(super) fn is_unsaved(&self, now: Instant) -> bool {
-        let is_cut_off = || !self.expected.is_empty() || self.gone.values().any(|gone| gone.fate == Fate::CutOff);
+        let is_cut_off =
+            || !self.expected.is_empty() || self.gone.values().any(|gone| gone.departure == Departure::CutOff);
         self.saved.is_none_or(|at| now >= at + SAVE_INTERVAL && is_cut_off())
     }
 
@@ -119,8 +123,8 @@ impl Roster {
         for gone in self.gone.values() {
             saved.gone.push(SavedGone {
                 since_ms: now_ms.saturating_sub(age_ms(now, gone.since)),
-                has_left: gone.fate == Fate::Left,
-                is_cut_off: gone.fate == Fate::CutOff,
+                has_left: gone.departure == Departure::Left,
+                is_cut_off: gone.departure == Departure::CutOff,
                 view: gone.view.clone(),
             });
         }
@@ -166,17 +170,19 @@ impl Roster {
         let was_live = self.changed.insert(peer, now).is_some() || was_expected;
         let Some(view) = table.row(&peer).map(last_view) else { return };
         match (table.status(&peer), before) {
-            (Some(Status::Dead), Some(known)) if known.fate != Fate::Left => self.remember(peer, known),
-            (Some(Status::Dead), None) if was_live => self.remember(peer, Gone { since: now, fate: Fate::Lost, view }),
-            (Some(Status::Dead), _) => self.remember(peer, Gone { since: now, fate: Fate::Dead, view }),
-            (Some(Status::Left), _) => self.remember(peer, Gone { since: now, fate: Fate::Left, view }),
+            (Some(Status::Dead), Some(known)) if known.departure != Departure::Left => self.remember(peer, known),
+            (Some(Status::Dead), None) if was_live => {
+                self.remember(peer, Gone { since: now, departure: Departure::Lost, view })
+            }
+            (Some(Status::Dead), _) => self.remember(peer, Gone { since: now, departure: Departure::Dead, view }),
+            (Some(Status::Left), _) => self.remember(peer, Gone { since: now, departure: Departure::Left, view }),
             _ => {}
         }
     }
 
     /// Records the departures for which gossip has no event, because this node did not consider the peer alive.
     pub(super) fn note_departures(&mut self, now: Instant, table: &PeerTable) {
-        let dead = self.gone.iter().filter(|(_, gone)| gone.fate != Fate::Left).map(|(peer, _)| peer);
+        let dead = self.gone.iter().filter(|(_, gone)| gone.departure != Departure::Left).map(|(peer, _)| peer);
         let left = dead.chain(self.former.keys()).filter(|peer| table.status(peer) == Some(Status::Left));
         for peer in left.copied().collect::<Vec<_>>() {
             self.on_event(now, &Event::Left { peer }, table);
@@ -187,7 +193,7 @@ impl Roster {
     fn remember(&mut self, peer: PeerId, gone: Gone) {
         let now = gone.since;
         self.gone.insert(peer, gone);
-        let worth = |gone: &Gone| (now < gone.since + LISTED_FOR, gone.fate != Fate::Left, gone.since);
+        let worth = |gone: &Gone| (now < gone.since + LISTED_FOR, gone.departure != Departure::Left, gone.since);
         if self.gone.len() > PEERS_MAX
             && let Some((&least, _)) = self.gone.iter().min_by_key(|(_, gone)| worth(gone))
         {
@@ -197,8 +203,10 @@ impl Roster {
 
     /// Counts `peer` as one that has left, if it is absent. Returns whether it was dead.
     pub(super) fn forget(&mut self, peer: &PeerId) -> bool {
-        let was_dead =
-            self.gone.get_mut(peer).is_some_and(|it| std::mem::replace(&mut it.fate, Fate::Left) != Fate::Left);
+        let was_dead = self
+            .gone
+            .get_mut(peer)
+            .is_some_and(|it| std::mem::replace(&mut it.departure, Departure::Left) != Departure::Left);
         self.expected.remove(peer);
         if self.former.remove(peer).is_some() || was_dead {
             self.saved = None;
@@ -213,13 +221,13 @@ impl Roster {
 
     /// Whether this node saw `peer` leave gracefully.
     pub(super) fn has_left(&self, peer: &PeerId) -> bool {
-        self.gone.get(peer).is_some_and(|gone| gone.fate == Fate::Left)
+        self.gone.get(peer).is_some_and(|gone| gone.departure == Departure::Left)
     }
 
     /// Whether the most recently departed peer with this label left gracefully, and is not back.
     pub(super) fn has_label_left(&self, label: &str) -> bool {
         let named = self.gone.values().filter(|gone| gone.view.label.as_deref() == Some(label));
-        named.max_by_key(|gone| gone.since).is_some_and(|gone| gone.fate == Fate::Left)
+        named.max_by_key(|gone| gone.since).is_some_and(|gone| gone.departure == Departure::Left)
     }
 
     /// All peers that are gone or have not been seen since the start, with their labels.
@@ -231,7 +239,7 @@ impl Roster {
     /// The peers that have been dead or unseen for at least `span`, with their labels.
     pub(super) fn dead_for(&self, span: Duration, now: Instant) -> Vec<(PeerId, Option<String>)> {
         let is_due = |since: Instant| now.saturating_duration_since(since) >= span;
-        let dead = self.gone.iter().filter(|(_, gone)| gone.fate != Fate::Left && is_due(gone.since));
+        let dead = self.gone.iter().filter(|(_, gone)| gone.departure != Departure::Left && is_due(gone.since));
         let mut due: Vec<_> = dead.map(|(peer, gone)| (*peer, gone.view.label.clone())).collect();
         if is_due(self.started) {
             due.extend(self.former.clone());
@@ -244,8 +252,8 @@ impl Roster {
     pub(super) fn last_gone(&self) -> (Vec<String>, bool) {
         let recent = || self.gone.values().filter(|gone| gone.since > self.started);
         let Some(last) = recent().max_by_key(|gone| gone.since) else { return (Vec::new(), false) };
-        let dead = recent().filter(|gone| gone.fate != Fate::Left && gone.since + TOGETHER >= last.since);
-        (dead.map(Gone::name).collect(), last.fate == Fate::Left)
+        let dead = recent().filter(|gone| gone.departure != Departure::Left && gone.since + TOGETHER >= last.since);
+        (dead.map(Gone::name).collect(), last.departure == Departure::Left)
     }
 
     /// The peers that were live just before a restart of this node, and have not been seen since, with their names.
@@ -270,20 +278,22 @@ impl Roster {
     /// at least half of all. They stay cut off until most are back or forgotten.
     pub(super) fn cut_off(&mut self, now: Instant, live: usize) -> Vec<String> {
         let is_recent = |gone: &Gone| now < gone.since + TOGETHER;
-        let is_lost = |gone: &Gone| gone.fate == Fate::CutOff || gone.fate == Fate::Lost && is_recent(gone);
+        let is_lost =
+            |gone: &Gone| gone.departure == Departure::CutOff || gone.departure == Departure::Lost && is_recent(gone);
         let lost = self.gone.values().filter(|gone| is_lost(gone)).count();
         // When many stop at once, some leave notifications are lost.
-        let is_new = self.gone.values().all(|gone| gone.fate != Fate::CutOff);
-        let leaving = self.gone.values().filter(|gone| is_new && gone.fate == Fate::Left && is_recent(gone)).count();
+        let is_new = self.gone.values().all(|gone| gone.departure != Departure::CutOff);
+        let leaving =
+            self.gone.values().filter(|gone| is_new && gone.departure == Departure::Left && is_recent(gone)).count();
         let is_large = lost >= (live + leaving).max(2);
         let mut names = Vec::new();
         for gone in self.gone.values_mut().filter(|gone| is_lost(gone)) {
-            let fate = match gone.fate {
-                _ if is_large => Fate::CutOff,
-                Fate::CutOff => Fate::Dead,
-                fate => fate,
+            let departure = match gone.departure {
+                _ if is_large => Departure::CutOff,
+                Departure::CutOff => Departure::Dead,
+                departure => departure,
             };
-            if std::mem::replace(&mut gone.fate, fate) != fate {
+            if std::mem::replace(&mut gone.departure, departure) != departure {
                 self.saved = None;
             }
             if is_large {
@@ -297,15 +307,19 @@ impl Roster {
     /// Records that this node has slept or moved, so that its losses so far are no sign of a partition.
     pub(super) fn excuse_losses(&mut self) {
         self.end_restart();
-        for gone in self.gone.values_mut().filter(|gone| matches!(gone.fate, Fate::Lost | Fate::CutOff)) {
-            gone.fate = Fate::Dead;
+        for gone in self.gone.values_mut().filter(|gone| matches!(gone.departure, Departure::Lost | Departure::CutOff))
+        {
+            gone.departure = Departure::Dead;
             self.saved = None;
         }
     }
 
     /// The dead peers that `table` has dropped.
     pub(super) fn swept(&self, now: Instant, table: &PeerTable) -> impl Iterator<Item = (&PeerId, &Peer)> {
-        let dead = self.gone.iter().filter(move |(_, gone)| gone.fate != Fate::Left && now < gone.since + LISTED_FOR);
+        let dead = self
+            .gone
+            .iter()
+            .filter(move |(_, gone)| gone.departure != Departure::Left && now < gone.since + LISTED_FOR);
         dead.filter(|(peer, _)| table.row(peer).is_none()).map(|(peer, gone)| (peer, &gone.view))
     }
 }
@@ -339,9 +353,9 @@ mod tests {
         Roster::restore(now, NOW_MS, &SavedMembers::default())
     }
 
-    fn remember(roster: &mut Roster, since: Instant, number: usize, fate: Fate) {
+    fn remember(roster: &mut Roster, since: Instant, number: usize, departure: Departure) {
         let view = Peer { peer_id: peer(number).to_string(), state: "dead".to_owned(), ..Peer::default() };
-        roster.remember(peer(number), Gone { since, fate, view });
+        roster.remember(peer(number), Gone { since, departure, view });
     }
 
     fn swept(roster: &Roster, now: Instant) -> Vec<PeerId> {
@@ -349,19 +363,20 @@ mod tests {
     }
 
     /// A roster in which peers have gone in these ways, `apart` from each other, and the time of the last.
-    fn after(fates: &[Fate], apart: Duration) -> (Roster, Instant) {
+    fn after(fates: &[Departure], apart: Duration) -> (Roster, Instant) {
         let mut now = Instant::now();
         let mut roster = empty(now);
-        for (number, fate) in fates.iter().enumerate() {
+        for (number, departure) in fates.iter().enumerate() {
             now += apart;
-            remember(&mut roster, now, number, *fate);
+            remember(&mut roster, now, number, *departure);
         }
         (roster, now)
     }
 
     #[test]
     fn a_dead_peer_outlasts_its_row_for_a_day_or_until_it_is_back_or_forgotten() {
-        let (mut roster, start) = after(&[Fate::Dead, Fate::Lost, Fate::Left, Fate::Lost], Duration::ZERO);
+        let (mut roster, start) =
+            after(&[Departure::Dead, Departure::Lost, Departure::Left, Departure::Lost], Duration::ZERO);
         let later = start + LISTED_FOR / 2;
         assert_eq!(swept(&roster, later), [peer(0), peer(1), peer(3)]);
         roster.on_event(later, &Event::Joined { peer: peer(3), incarnation: 2 }, &PeerTable::default());
@@ -375,15 +390,15 @@ mod tests {
 
     #[test]
     fn departed_peers_do_not_push_out_a_dead_one() {
-        let fates = [vec![Fate::Dead], vec![Fate::Left; 2 * PEERS_MAX]].concat();
+        let fates = [vec![Departure::Dead], vec![Departure::Left; 2 * PEERS_MAX]].concat();
         let (roster, now) = after(&fates, Duration::from_secs(1));
         assert_eq!((roster.gone.len(), swept(&roster, now)), (PEERS_MAX, vec![peer(0)]));
     }
 
     #[test]
     fn only_half_of_the_peers_lost_together_are_cut_off() {
-        use Fate::{Dead, Left, Lost};
-        let cut_off = |fates: &[Fate], apart, live| {
+        use Departure::{Dead, Left, Lost};
+        let cut_off = |fates: &[Departure], apart, live| {
             let (mut roster, now) = after(fates, apart);
             roster.cut_off(now, live).len()
         };
@@ -397,7 +412,7 @@ mod tests {
 
     #[test]
     fn peers_stay_cut_off_across_a_restart_but_not_overnight_or_after_a_journey() {
-        let (mut roster, now) = after(&[Fate::Lost; 3], Duration::ZERO);
+        let (mut roster, now) = after(&[Departure::Lost; 3], Duration::ZERO);
         assert_eq!([now, now + 2 * LISTED_FOR].map(|at| roster.cut_off(at, 1).len()), [3, 3]);
         let saved = roster.save(now, NOW_MS, peer(9), &PeerTable::default());
         let restored = |off_s: u64| Roster::restore(now, NOW_MS + off_s * 1000, &saved);
@@ -409,7 +424,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_has_healed_does_not_come_back_when_the_others_leave() {
-        let (mut roster, now) = after(&[Fate::Lost; 6], Duration::ZERO);
+        let (mut roster, now) = after(&[Departure::Lost; 6], Duration::ZERO);
         assert_eq!(roster.cut_off(now, 5).len(), 6);
         for number in 2..6 {
             roster.on_event(now, &Event::Joined { peer: peer(number), incarnation: 2 }, &PeerTable::default());

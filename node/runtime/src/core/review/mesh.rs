@@ -34,7 +34,7 @@ pub(crate) const NAMES_MAX: usize = 5;
 pub(super) struct MembershipEvidence {
     pub(super) is_listening: bool,
     /// `None` while the node has a link.
-    pub(super) solitude: Option<Isolation>,
+    pub(super) isolation: Option<Isolation>,
     pub(super) split: Option<Split>,
     /// The reasons for failed greetings, each with its count.
     pub(super) refusals: Vec<(String, u64)>,
@@ -47,11 +47,11 @@ pub(super) struct MembershipEvidence {
     /// Whether the node remembers a peer from before its start, also one that has left.
     pub(super) had_peers: bool,
     /// Whether another node has this node's identity.
-    pub(super) is_doubled: bool,
+    pub(super) is_duplicated: bool,
     /// The peers that were seen running as two processes at once.
     pub(super) twins: Vec<String>,
     /// The labels that several running nodes share, each with the short ids of those nodes.
-    pub(super) namesakes: Vec<(String, Vec<String>)>,
+    pub(super) shared_labels: Vec<(String, Vec<String>)>,
     pub(super) data_dir: Option<PathBuf>,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Refused {
 
 /// The state of the local network address over which a node had its last links.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Cable {
+pub(super) enum InterfaceFault {
     NoCarrier(IpAddr),
     NoAddress(IpAddr),
     /// The machine has a new address instead.
@@ -90,7 +90,7 @@ pub(super) enum Cable {
 /// The possible causes of a node's isolation (having no link).
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
-    pub(super) cable: Option<Cable>,
+    pub(super) interface_fault: Option<InterfaceFault>,
     /// Live peers that this node cannot connect to.
     pub(super) unreachable: Vec<Unreachable>,
     /// The port on which this node listens.
@@ -119,7 +119,7 @@ impl MembershipEvidence {
             ));
         }
         found.extend(self.copies().into_iter().map(|report| (IDENTITY_COPIED, report)));
-        for (label, ids) in &self.namesakes {
+        for (label, ids) in &self.shared_labels {
             let text = format!("{} nodes have the label {label}: {}", ids.len(), some_of(ids, NAMES_MAX, ", "));
             let remedy = "give each its own --label or host name, since commands and logs tell nodes apart by it";
             found.push((LABEL_SHARED, Report::new(label, text, remedy)));
@@ -142,7 +142,7 @@ impl MembershipEvidence {
 
     /// Whether this node has never had a peer, and has found nodes of another mesh that its user may have meant to join.
     pub(super) fn is_alone_among_strangers(&self) -> bool {
-        self.solitude.is_some()
+        self.isolation.is_some()
             && !self.has_met_peers
             && !self.had_peers
             && self.refused.iter().any(|it| it.is_neighbour)
@@ -150,23 +150,23 @@ impl MembershipEvidence {
 
     /// Whether the cause is at this node's end, so that its peers and their tracks are not to blame.
     fn has_cause_here(&self) -> bool {
-        let Some(solitude) = &self.solitude else { return false };
-        matches!(solitude.cable, Some(Cable::NoCarrier(_) | Cable::NoAddress(_)))
-            || solitude.is_losing_several
+        let Some(isolation) = &self.isolation else { return false };
+        matches!(isolation.interface_fault, Some(InterfaceFault::NoCarrier(_) | InterfaceFault::NoAddress(_)))
+            || isolation.is_losing_several
             || matches!(self.split, Some(Split::Lost { .. }))
     }
 
     /// The problem of a node that reaches none of its mesh, or too little.
     fn separation(&self) -> Option<(Kind, Report)> {
-        match &self.solitude {
-            Some(solitude) => solitude.problem(self.split.as_ref()),
+        match &self.isolation {
+            Some(isolation) => isolation.problem(self.split.as_ref()),
             None => self.split.as_ref().map(Split::problem),
         }
     }
 
     fn refusal(&self) -> Option<(Kind, Report)> {
         // A node that has lost its peers was admitted once.
-        let is_outside = self.solitude.is_some() && !self.has_met_peers;
+        let is_outside = self.isolation.is_some() && !self.has_met_peers;
         let is_rejected =
             is_outside && self.refused.iter().any(|it| it.was_dialled && (it.was_member || self.is_bootstrap_foreign));
         let mut reasons: Vec<String> =
@@ -190,7 +190,7 @@ impl MembershipEvidence {
 
     fn copies(&self) -> Vec<Report> {
         let mut reports = Vec::new();
-        if self.is_doubled {
+        if self.is_duplicated {
             let file = match &self.data_dir {
                 Some(folder) => folder.join("identity").display().to_string(),
                 None => "its identity file".to_owned(),
@@ -246,13 +246,15 @@ impl Isolation {
         let lost_at_once = |names: &[String]| {
             format!("no other node is left: {} were lost at once ({})", names.len(), some_of(names, NAMES_MAX, ", "))
         };
-        let (kind, text, remedy) = if let Some(cable) = self.cable {
-            let (kind, text, remedy) = match cable {
-                Cable::NoCarrier(ip) => {
+        let (kind, text, remedy) = if let Some(interface_fault) = self.interface_fault {
+            let (kind, text, remedy) = match interface_fault {
+                InterfaceFault::NoCarrier(ip) => {
                     (CUT_OFF, format!("this machine's network is down: the interface of {ip} has no link"), CHECK_CABLE)
                 }
-                Cable::NoAddress(ip) => (CUT_OFF, format!("this machine has lost its address {ip}"), CHECK_CABLE),
-                Cable::Moved(ip) => (
+                InterfaceFault::NoAddress(ip) => {
+                    (CUT_OFF, format!("this machine has lost its address {ip}"), CHECK_CABLE)
+                }
+                InterfaceFault::Moved(ip) => (
                     ALONE,
                     format!("this machine has a new address instead of {ip}, and reaches no peer from there"),
                     "the node rejoins when the machine is back in its network; from elsewhere, use `banyan join`",
@@ -315,16 +317,16 @@ mod tests {
         let neighbour = Refused { was_member: false, was_dialled: true, is_neighbour: true };
         // `former` is `None` for a node with a link.
         let kind = |refused, former: Option<usize>, is_bootstrap_foreign| {
-            let (solitude, had_peers) = (former.map(|_| Isolation::default()), former != Some(0));
+            let (isolation, had_peers) = (former.map(|_| Isolation::default()), former != Some(0));
             let refused = vec![refused];
-            let company = MembershipEvidence {
-                solitude,
+            let membership = MembershipEvidence {
+                isolation,
                 refused,
                 is_bootstrap_foreign,
                 had_peers,
                 ..MembershipEvidence::default()
             };
-            company.refusal().map(|(kind, _)| kind)
+            membership.refusal().map(|(kind, _)| kind)
         };
         assert_eq!([None, Some(3), Some(0)].map(|it| kind(neighbour, it, false)), [None; 3]);
         assert_eq!(kind(neighbour, Some(0), true), Some(NOT_ADMITTED));
@@ -336,11 +338,11 @@ mod tests {
 
     #[test]
     fn being_alone_is_harm_only_with_evidence() {
-        let judged_with = |solitude: Isolation, split| {
-            let company = MembershipEvidence { solitude: Some(solitude), split, ..MembershipEvidence::default() };
-            (company.separation().map(|(kind, _)| kind), company.has_cause_here())
+        let judged_with = |isolation: Isolation, split| {
+            let membership = MembershipEvidence { isolation: Some(isolation), split, ..MembershipEvidence::default() };
+            (membership.separation().map(|(kind, _)| kind), membership.has_cause_here())
         };
-        let judged = |solitude| judged_with(solitude, None);
+        let judged = |isolation| judged_with(isolation, None);
         let lost = |count| Isolation { vanished: names(count), ..Isolation::default() };
         let (failure, ip) = (|| Some("it cannot join".to_owned()), [10, 0, 0, 1].into());
         assert_eq!(judged(lost(0)), (None, false));
@@ -350,8 +352,14 @@ mod tests {
         assert_eq!(judged(Isolation { bootstrap_failure: failure(), ..lost(0) }), (Some(CUT_OFF), false));
         assert_eq!(judged(Isolation { bootstrap_failure: failure(), ..lost(1) }), (Some(ALONE), false));
         assert_eq!(judged(Isolation { bootstrap_failure: failure(), former: 3, ..lost(0) }), (Some(ALONE), false));
-        assert_eq!(judged(Isolation { cable: Some(Cable::NoCarrier(ip)), ..lost(1) }), (Some(CUT_OFF), true));
-        assert_eq!(judged(Isolation { cable: Some(Cable::Moved(ip)), ..lost(2) }), (Some(ALONE), false));
+        assert_eq!(
+            judged(Isolation { interface_fault: Some(InterfaceFault::NoCarrier(ip)), ..lost(1) }),
+            (Some(CUT_OFF), true)
+        );
+        assert_eq!(
+            judged(Isolation { interface_fault: Some(InterfaceFault::Moved(ip)), ..lost(2) }),
+            (Some(ALONE), false)
+        );
         let left = || Isolation { was_left: true, bootstrap_failure: failure(), ..lost(2) };
         assert_eq!(judged(left()), (None, false));
         assert_eq!(judged_with(left(), Some(Split::Lost { names: names(3), live: 0 })), (Some(CUT_OFF), true));

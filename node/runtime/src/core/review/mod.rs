@@ -2,7 +2,7 @@
 
 pub(crate) mod crashes;
 pub(crate) mod mesh;
-mod place;
+mod roaming;
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +19,8 @@ use banyan_transport::host::{DialFailure, NetworkPaths, Protocol, Stranger};
 use super::{Core, links::DialFor};
 use crate::state::members::{self, SavedMembers};
 use crashes::{CRASHING, Crashes, PEER_CRASHING};
-use mesh::{Cable, Isolation, MembershipEvidence, Refused, Split};
-use place::Place;
+use mesh::{InterfaceFault, Isolation, MembershipEvidence, Refused, Split};
+use roaming::Roaming;
 
 /// Peers that are lost this soon after the machine wakes up disappeared while it slept, and not necessarily together.
 const WAKING: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ const WAKING: Duration = Duration::from_secs(30);
 /// The state that is kept between reviews.
 #[derive(Debug)]
 pub(super) struct Evidence {
-    place: Place,
+    roaming: Roaming,
     pub(super) crashes: Crashes,
     /// The bootstrap addresses at the time when one of them last led to a member, also before this node's start.
     joined_through: Vec<String>,
@@ -43,7 +43,7 @@ pub(super) struct Evidence {
 impl Evidence {
     pub(super) fn restore(now_ms: u64, saved: &SavedMembers) -> Self {
         Self {
-            place: Place::new(&saved.ips),
+            roaming: Roaming::new(&saved.ips),
             crashes: Crashes::restore(now_ms, saved),
             joined_through: saved.joined_through.clone(),
             has_reached_bootstrap: false,
@@ -64,16 +64,16 @@ impl Core {
         let now = Instant::now();
         self.roster.note_departures(now, self.mesh.table());
         self.forget_overdue(now);
-        self.note_place(now);
+        self.note_own_ips(now);
         self.note_bootstrap_members();
-        let is_excused = self.evidence.place.has_moved() || self.subsystems.has_woken_within(WAKING);
+        let is_excused = self.evidence.roaming.has_moved() || self.subsystems.has_woken_within(WAKING);
         if is_excused {
             self.roster.excuse_losses();
         }
         let split = self.split(now);
-        let company = MembershipEvidence {
+        let membership = MembershipEvidence {
             is_listening: !self.status().addresses.is_empty(),
-            solitude: self.solitude(is_excused),
+            isolation: self.isolation(is_excused),
             split,
             refusals: self.mismatches.refusals(now),
             refused: self.refused(strangers),
@@ -81,13 +81,13 @@ impl Core {
             has_met_peers: self.mesh.table().iter().any(|(_, row)| row.peer != self.mesh.me()),
             had_peers: self.roster.absent().next().is_some()
                 || self.book_keeper.iter().any(|keeper| keeper.book().contacts().next().is_some()),
-            is_doubled: self.mismatches.is_doubled(now),
+            is_duplicated: self.mismatches.is_duplicated(now),
             twins: self.mismatches.twins(now).map(|peer| self.name_of(&peer)).collect(),
-            namesakes: self.namesakes(),
+            shared_labels: self.shared_labels(),
             data_dir: self.data_dir.as_ref().map(|dir| dir.path().to_owned()),
         };
-        company.judge(&self.problems);
-        if company.is_alone_among_strangers() && !std::mem::replace(&mut self.evidence.has_hinted_at_joining, true) {
+        membership.judge(&self.problems);
+        if membership.is_alone_among_strangers() && !std::mem::replace(&mut self.evidence.has_hinted_at_joining, true) {
             banyan_system::logging::info!(
                 "this node is alone, and there is another mesh on this network. To join it, run `banyan invite` on one of \
                  its machines, and `banyan join INVITATION` here"
@@ -109,7 +109,7 @@ impl Core {
             is_running,
             crashes_ms: self.evidence.crashes.own_ms().to_vec(),
             joined_through: self.evidence.joined_through.clone(),
-            ips: self.evidence.place.ips().to_vec(),
+            ips: self.evidence.roaming.ips().to_vec(),
             ..self.roster.save(Instant::now(), now_ms(), self.mesh.me(), self.mesh.table())
         };
         self.members_saver.save(members::to_text(&self.mesh.config().mesh, saved));
@@ -159,7 +159,7 @@ impl Core {
         }
     }
 
-    fn note_place(&mut self, now: Instant) {
+    fn note_own_ips(&mut self, now: Instant) {
         let mut ips: Vec<IpAddr> = Vec::new();
         for ip in self.status().addresses.iter().filter_map(|address| address.split('/').nth(2)?.parse().ok()) {
             if !ips.contains(&ip) && !ip.is_loopback() {
@@ -170,7 +170,7 @@ impl Core {
             let network_paths = NetworkPaths::read();
             ips.iter().copied().find(|ip| network_paths.has_carrier(*ip))
         };
-        if self.evidence.place.observe(now, ips, self.links.values().any(|link| !link.is_local), main) {
+        if self.evidence.roaming.observe(now, ips, self.links.values().any(|link| !link.is_local), main) {
             self.roster.mark_unsaved();
         }
     }
@@ -195,7 +195,7 @@ impl Core {
         if now >= self.started + RESTART {
             self.roster.end_restart();
         }
-        if !awaits_bootstrap || self.evidence.place.has_moved() {
+        if !awaits_bootstrap || self.evidence.roaming.has_moved() {
             return None;
         }
         let failure = self.bootstrap_failure()?;
@@ -209,7 +209,7 @@ impl Core {
     }
 
     /// The possible causes of the node's isolation. `None` if it has a link, or is configured to keep none.
-    fn solitude(&self, is_excused: bool) -> Option<Isolation> {
+    fn isolation(&self, is_excused: bool) -> Option<Isolation> {
         if !self.links.is_empty() || self.mesh.config().max_links == 0 {
             return None;
         }
@@ -222,7 +222,7 @@ impl Core {
         let is_losing_several = is_losing && vanished.len() > 1 && !is_excused;
         let contacts = self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts());
         Some(Isolation {
-            cable: self.cable(),
+            interface_fault: self.interface_fault(),
             unreachable: self.unreachable(),
             port: self.own_addresses.port(),
             was_left,
@@ -234,10 +234,10 @@ impl Core {
     }
 
     /// The state of the local address over which the node had its last links, if that address is unusable.
-    fn cable(&self) -> Option<Cable> {
-        let ip = *self.evidence.place.ips().first()?;
-        if self.evidence.place.has_moved() {
-            return Some(Cable::Moved(ip));
+    fn interface_fault(&self) -> Option<InterfaceFault> {
+        let ip = *self.evidence.roaming.ips().first()?;
+        if self.evidence.roaming.has_moved() {
+            return Some(InterfaceFault::Moved(ip));
         }
         // A machine may start before its network is up, or in a different network.
         if self.mesh.table().iter().all(|(_, row)| row.peer == self.mesh.me()) && self.roster.last_gone().0.is_empty() {
@@ -247,9 +247,9 @@ impl Core {
         if network_paths.has_carrier(ip) {
             None
         } else if network_paths.has_address(ip) {
-            Some(Cable::NoCarrier(ip))
+            Some(InterfaceFault::NoCarrier(ip))
         } else {
-            Some(Cable::NoAddress(ip))
+            Some(InterfaceFault::NoAddress(ip))
         }
     }
 
@@ -283,7 +283,7 @@ impl Core {
     }
 
     /// The labels that several running nodes have, each with the short ids of those nodes.
-    fn namesakes(&self) -> Vec<(String, Vec<String>)> {
+    fn shared_labels(&self) -> Vec<(String, Vec<String>)> {
         let mut bearers: BTreeMap<&Label, Vec<PeerId>> = BTreeMap::new();
         for (status, row) in self.mesh.table().iter() {
             if let (PeerStatus::Alive, Some(label)) = (status, &row.label) {

@@ -65,7 +65,7 @@ pub(crate) struct Machine {
 
 /// The results of a review.
 #[derive(Default)]
-struct Look {
+struct Review {
     problems: Vec<(Kind, Report)>,
     passed: Vec<Finding>,
 }
@@ -78,20 +78,20 @@ impl Machine {
     /// Raises and clears the machine's problems, given the library's `folders`. Returns the checks that passed. It blocks.
     pub(super) fn review(&self, folders: &[(PathBuf, FolderState)]) -> Vec<Finding> {
         let _turn = lock(&self.turn);
-        let mut look = Look::default();
-        look.open_files();
+        let mut review = Review::default();
+        review.open_files();
         if let Some(data_dir) = &self.data_dir {
-            look.disk(data_dir);
-            look.state_files(data_dir);
+            review.disk(data_dir);
+            review.state_files(data_dir);
             for name in STATE_FOLDERS {
-                look.state_files(&data_dir.join(name));
+                review.state_files(&data_dir.join(name));
             }
         }
         for (folder, state) in folders {
             match state {
                 FolderState::Writable => {
-                    look.disk(folder);
-                    look.state_files(&folder.join(OWN_DIR));
+                    review.disk(folder);
+                    review.state_files(&folder.join(OWN_DIR));
                 }
                 // A disc or an image has no free space, and needs none.
                 FolderState::ReadOnly => {}
@@ -99,17 +99,17 @@ impl Machine {
                     let text = format!("a library folder is not shared: {reason}");
                     let remedy =
                         "mount its disk, or remove the folder from the settings (`banyan library remove-root`)";
-                    look.problems.push((FOLDER_GONE, Report::new(folder.display(), text, remedy)));
+                    review.problems.push((FOLDER_GONE, Report::new(folder.display(), text, remedy)));
                 }
             }
         }
         let kinds = [DISK_FULL, DISK_LOW, FOLDER_GONE, STATE_LOST, FILE_DAMAGED, FILES_OUT, FILES_LOW];
-        self.problems.replace_all(&kinds, look.problems);
-        look.passed
+        self.problems.replace_all(&kinds, review.problems);
+        review.passed
     }
 }
 
-impl Look {
+impl Review {
     fn open_files(&mut self) {
         let limit = process::open_files_max();
         let open = match process::open_files() {

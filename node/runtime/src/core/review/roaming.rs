@@ -13,14 +13,14 @@ const IPS_MAX: usize = 16;
 
 /// The addresses with which the node had its last links to other machines.
 #[derive(Debug)]
-pub(in crate::core) struct Place {
+pub(in crate::core) struct Roaming {
     /// The address that was in use comes first.
     ips: Vec<IpAddr>,
     /// When that address was found to be replaced by a new one.
     moved: Option<Instant>,
 }
 
-impl Place {
+impl Roaming {
     pub(in crate::core) fn new(ips: &[IpAddr]) -> Self {
         Self { ips: ips.iter().take(IPS_MAX).copied().collect(), moved: None }
     }
@@ -67,10 +67,10 @@ mod tests {
     #[test]
     fn only_a_new_address_in_place_of_the_old_one_is_a_move() {
         let [home, bridge, cafe] = [[10, 0, 0, 2], [172, 17, 0, 1], [192, 168, 7, 5]].map(IpAddr::from);
-        let (now, mut place) = (Instant::now(), Place::new(&[]));
+        let (now, mut roaming) = (Instant::now(), Roaming::new(&[]));
         let mut moved = |at, ips: &[IpAddr], is_linked| {
-            place.observe(at, ips.to_vec(), is_linked, |ips| ips.first().copied());
-            (place.has_moved(), place.ips()[0])
+            roaming.observe(at, ips.to_vec(), is_linked, |ips| ips.first().copied());
+            (roaming.has_moved(), roaming.ips()[0])
         };
         assert_eq!(moved(now, &[home, bridge], true), (false, home));
         assert_eq!(moved(now, &[bridge], true), (false, home), "the cable is pulled");
