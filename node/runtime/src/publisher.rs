@@ -72,7 +72,7 @@ pub struct Publisher {
     is_stored: bool,
     ended: bool,
     begun: Instant,
-    canvasser: ReceiptCollector,
+    receipt_collector: ReceiptCollector,
     /// The receivers seen so far, and the task that records them.
     observed: Option<(Arc<Watch>, AbortOnDropHandle<()>)>,
 }
@@ -92,7 +92,7 @@ impl Publisher {
         track: TrackName,
         line: Arc<Line>,
         sealer: Option<Arc<Sealer>>,
-        canvasser: ReceiptCollector,
+        receipt_collector: ReceiptCollector,
     ) -> Self {
         let is_stored = line.lock().is_stored();
         Self {
@@ -104,7 +104,7 @@ impl Publisher {
             is_resumable: false,
             ended: false,
             begun: Instant::now(),
-            canvasser,
+            receipt_collector,
             observed: None,
         }
     }
@@ -118,7 +118,7 @@ impl Publisher {
     /// Starts recording the track's receivers, in addition to those already in `waiting`.
     pub fn observe(mut self, waiting: Option<Tally>) -> Self {
         let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
-        let task = banyan_system::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
+        let task = banyan_system::spawn(self.receipt_collector.clone().observe(Arc::clone(&watch)));
         self.observed = Some((watch, AbortOnDropHandle::new(task)));
         self
     }
@@ -283,7 +283,7 @@ impl Publisher {
         let follows_up = wait.goal == Goal::Consumed;
         let watch =
             observed.unwrap_or_else(|| Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), None, follows_up));
-        self.canvasser.wait(vec![Arc::clone(&watch)], wait).await?;
+        self.receipt_collector.wait(vec![Arc::clone(&watch)], wait).await?;
         Ok(watch)
     }
 

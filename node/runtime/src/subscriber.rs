@@ -64,7 +64,7 @@ const PAUSED_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Subscriber {
     account: Account,
-    place: Place,
+    place: Registration,
     /// Whether the subscriber has begun to read its first epoch.
     started: bool,
     /// Whether the subscriber was given any object.
@@ -92,7 +92,7 @@ pub struct Subscriber {
 
 /// A guard that holds a subscriber's registration in a track.
 #[derive(Debug)]
-struct Place {
+struct Registration {
     shared: Arc<SharedTrack>,
     id: PlaceId,
 }
@@ -102,7 +102,7 @@ impl Subscriber {
     pub(crate) fn new(shared: Arc<SharedTrack>, place: PlaceId, ledger: &Arc<Ledger>) -> Self {
         Self {
             account: ledger.open(Arc::clone(&shared), place),
-            place: Place { shared, id: place },
+            place: Registration { shared, id: place },
             started: false,
             has_objects: false,
             is_passive: false,
@@ -454,7 +454,7 @@ impl Subscriber {
     }
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.shared.lock().epochs.part(Instant::now(), self.id);
         self.shared.changed.notify();

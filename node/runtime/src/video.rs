@@ -102,15 +102,25 @@ struct RecorderState {
 
 /// Counts a viewer until it is dropped.
 #[derive(Debug)]
-pub struct Watching(VideoStatus, TrackName, Waiting);
+pub struct Watching {
+    status: VideoStatus,
+    track: TrackName,
+    waiting: Waiting,
+}
 
 /// The handle by which the recorder of a track reports. What goes wrong becomes a problem of the node.
 #[derive(Debug, Clone)]
-pub struct RecorderStatus(VideoStatus, String);
+pub struct RecorderStatus {
+    status: VideoStatus,
+    track: String,
+}
 
 /// Counts a subscription of the node's own until it is dropped.
 #[derive(Debug)]
-pub struct Reading(VideoStatus, String);
+pub struct Reading {
+    status: VideoStatus,
+    track: String,
+}
 
 /// A guard for a *show*: a media file or a shared screen that is being published. Unlike a camera or a log, a show ends
 /// gracefully when its node stops. The node waits until this guard is dropped.
@@ -150,7 +160,7 @@ impl VideoStatus {
         self.used.cancel();
         let waiting = Waiting::default();
         lock(&self.state).streams.entry(track.clone()).or_default().push(Arc::clone(&waiting));
-        Watching(self.clone(), track, waiting)
+        Watching { status: self.clone(), track, waiting }
     }
 
     /// The number of viewers of `track` that have stopped taking their stream. A lost network closes no connection.
@@ -198,7 +208,7 @@ impl VideoStatus {
     pub fn add_reader(&self, track: &TrackName) -> Reading {
         self.used.cancel();
         *lock(&self.state).readers.entry(track.to_string()).or_default() += 1;
-        Reading(self.clone(), track.to_string())
+        Reading { status: self.clone(), track: track.to_string() }
     }
 
     /// The number of subscriptions to `track` for viewers and recorders.
@@ -215,7 +225,7 @@ impl VideoStatus {
             track.clone(),
             RecorderState { recorder, warned: Instant::now(), warned_of: None, is_dropping: false, run_missing_s: 0 },
         );
-        RecorderStatus(self.clone(), track)
+        RecorderStatus { status: self.clone(), track }
     }
 
     /// The number of viewers of each track that has any.
@@ -253,26 +263,26 @@ impl VideoStatus {
 impl Watching {
     /// Notes whether a part of the stream waits for the viewer to take it.
     pub fn set_waiting(&self, is_waiting: bool) {
-        *lock(&self.2) = is_waiting.then(Instant::now);
+        *lock(&self.waiting) = is_waiting.then(Instant::now);
     }
 }
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        let streams = &mut lock(&self.0.state).streams;
-        match streams.get_mut(&self.1) {
-            Some(all) if all.len() > 1 => all.retain(|waiting| !Arc::ptr_eq(waiting, &self.2)),
-            _ => drop(streams.remove(&self.1)),
+        let streams = &mut lock(&self.status.state).streams;
+        match streams.get_mut(&self.track) {
+            Some(all) if all.len() > 1 => all.retain(|waiting| !Arc::ptr_eq(waiting, &self.waiting)),
+            _ => drop(streams.remove(&self.track)),
         }
     }
 }
 
 impl Drop for Reading {
     fn drop(&mut self) {
-        let readers = &mut lock(&self.0.state).readers;
-        match readers.get_mut(&self.1) {
+        let readers = &mut lock(&self.status.state).readers;
+        match readers.get_mut(&self.track) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(readers.remove(&self.1)),
+            _ => drop(readers.remove(&self.track)),
         }
     }
 }
@@ -283,12 +293,12 @@ impl RecorderStatus {
         self.set_dropping(false);
         self.recover();
         self.leave_out(&[]);
-        lock(&self.0.state).recorders.remove(&self.1);
+        lock(&self.status.state).recorders.remove(&self.track);
     }
 
     /// Changes what is shown of the recorder.
     pub fn change(&self, change: impl FnOnce(&mut Recorder)) {
-        if let Some(RecorderState { recorder, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
+        if let Some(RecorderState { recorder, .. }) = lock(&self.status.state).recorders.get_mut(&self.track) {
             change(recorder);
         }
     }
@@ -297,7 +307,7 @@ impl RecorderStatus {
     pub fn fail(&self, trouble: String) {
         self.change(|recorder| {
             let remedy = "check the disk of --record-dir, and the source; recording resumes automatically";
-            self.raise(NOT_RECORDING, format!("{} is not being recorded: {trouble}", self.1), remedy);
+            self.raise(NOT_RECORDING, format!("{} is not being recorded: {trouble}", self.track), remedy);
             recorder.trouble = Some(trouble);
         });
     }
@@ -305,25 +315,25 @@ impl RecorderStatus {
     /// Reports that the source has restarted, as with the next screen share. Earlier gaps are then no longer shown to the
     /// presenter.
     pub fn begin_run(&self) {
-        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
+        if let Some(state) = lock(&self.status.state).recorders.get_mut(&self.track) {
             state.run_missing_s = 0;
         }
     }
 
     /// Reports whether new objects are being dropped.
     pub fn set_dropping(&self, is_dropping: bool) {
-        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
+        if let Some(state) = lock(&self.status.state).recorders.get_mut(&self.track) {
             state.is_dropping = is_dropping;
         }
     }
 
     /// Reports that writes to the disk succeed. That clears the error, unless newer objects are being dropped meanwhile.
     pub fn recover(&self) {
-        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
+        if let Some(state) = lock(&self.status.state).recorders.get_mut(&self.track)
             && !state.is_dropping
             && state.recorder.trouble.take().is_some()
         {
-            self.0.problems.clear(NOT_RECORDING, &self.1);
+            self.status.problems.clear(NOT_RECORDING, &self.track);
         }
     }
 
@@ -331,30 +341,32 @@ impl RecorderStatus {
     pub fn leave_out(&self, names: &[String]) {
         self.change(|recorder| names.clone_into(&mut recorder.left_out));
         if names.is_empty() {
-            return self.0.problems.clear(STREAM_LEFT_OUT, &self.1);
+            return self.status.problems.clear(STREAM_LEFT_OUT, &self.track);
         }
-        let text = format!("{}: left out of the recording: {}", self.1, names.join(", "));
+        let text = format!("{}: left out of the recording: {}", self.track, names.join(", "));
         self.raise(STREAM_LEFT_OUT, text, "publish H.264 or H.265, with AAC or Opus");
     }
 
     /// Reports whether the source is lost. That is a problem once it lasts longer than a reboot, and it outlives the recorder.
     pub fn set_away(&self, is_away: bool) {
         if !is_away {
-            return self.0.problems.clear(SOURCE_AWAY, &self.1);
+            return self.status.problems.clear(SOURCE_AWAY, &self.track);
         }
-        let text = format!("{} is not being recorded: its source has failed, and has not come back", self.1);
+        let text = format!("{} is not being recorded: its source has failed, and has not come back", self.track);
         self.raise(SOURCE_AWAY, text, "check the camera and its node; recording resumes automatically");
     }
 
     /// Reports a part of the track that is in no recording, as a loss.
     pub fn miss(&self, missing_s: u64, warning: String) {
-        self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "see the log for the times");
+        self.raise(RECORDING_GAP, format!("{}: {warning}", self.track), "see the log for the times");
         self.count_gap(missing_s, warning);
     }
 
     /// Counts a part of the track that is in no recording, without raising a problem.
     pub fn count_gap(&self, missing_s: u64, warning: String) {
-        if let Some(RecorderState { recorder, run_missing_s, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
+        if let Some(RecorderState { recorder, run_missing_s, .. }) =
+            lock(&self.status.state).recorders.get_mut(&self.track)
+        {
             recorder.gaps += 1;
             recorder.missing_s += missing_s;
             *run_missing_s += missing_s;
@@ -364,26 +376,26 @@ impl RecorderStatus {
 
     /// Reports an incident that is not known to have lost data.
     pub fn warn(&self, warning: String) {
-        self.doubt(RECORDING_MISHAP, warning);
+        self.raise_warning(RECORDING_MISHAP, warning);
     }
 
     /// Reports that the last recording may end early.
     pub fn warn_early_end(&self, warning: String) {
-        self.doubt(END_IN_DOUBT, warning);
+        self.raise_warning(END_IN_DOUBT, warning);
     }
 
     /// Clears [that warning](Self::warn_early_end), because the track continues and shows what is missing.
     pub fn clear_early_end(&self) {
-        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
+        if let Some(state) = lock(&self.status.state).recorders.get_mut(&self.track)
             && state.warned_of == Some(END_IN_DOUBT)
         {
             state.recorder.warning = None;
         }
-        self.0.problems.clear(END_IN_DOUBT, &self.1);
+        self.status.problems.clear(END_IN_DOUBT, &self.track);
     }
 
-    fn doubt(&self, kind: Kind, warning: String) {
-        let text = format!("{}: {warning}", self.1);
+    fn raise_warning(&self, kind: Kind, warning: String) {
+        let text = format!("{}: {warning}", self.track);
         if self.note(kind, warning) {
             self.raise(kind, text, "check the last recording");
         }
@@ -391,8 +403,10 @@ impl RecorderStatus {
 
     /// Makes `warning` the recorder's last one. Returns whether it is new.
     fn note(&self, kind: Kind, warning: String) -> bool {
-        let recorders = &mut lock(&self.0.state).recorders;
-        let Some(RecorderState { recorder, warned, warned_of, .. }) = recorders.get_mut(&self.1) else { return false };
+        let recorders = &mut lock(&self.status.state).recorders;
+        let Some(RecorderState { recorder, warned, warned_of, .. }) = recorders.get_mut(&self.track) else {
+            return false;
+        };
         let is_news = recorder.warning.as_ref() != Some(&warning);
         recorder.warning = Some(warning);
         *warned = Instant::now();
@@ -401,7 +415,7 @@ impl RecorderStatus {
     }
 
     fn raise(&self, kind: Kind, text: String, remedy: &str) {
-        self.0.problems.raise(kind, Report::new(&self.1, text, remedy));
+        self.status.problems.raise(kind, Report::new(&self.track, text, remedy));
     }
 }
 

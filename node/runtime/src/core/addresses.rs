@@ -2,9 +2,8 @@
 //!
 //! Behind a port mapping, the useful address is not one of the machine's own. The user can configure that address.
 //! Otherwise peers report where they see this node. Such an *observed* address is advertised provisionally. In a
-//! *dial-back*, a peer tests the address by dialling it; an address that fails is withdrawn. (Names in this module call a
-//! dial-back a `trial`.) If no outgoing connection has come from the address, it may belong to a load balancer. Its
-//! dial-back is then repeated at growing intervals.
+//! *dial-back*, a peer tests the address by dialling it; an address that fails is withdrawn. If no outgoing connection has come
+//! from the address, it may belong to a load balancer. Its dial-back is then repeated at growing intervals.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +27,7 @@ const OBSERVED_ADVERTISED_MAX: usize = 2;
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// The first and the longest interval between two dial-backs of an address.
-const TRIAL_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+const DIAL_BACK_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
 /// An address at which a peer has seen this node.
 #[derive(Debug)]
@@ -40,12 +39,12 @@ struct Observed {
     passes: u32,
     failed_last: bool,
     /// The time of the next dial-back, if there is to be one.
-    trial_at: Option<Instant>,
+    dial_back_at: Option<Instant>,
     withdrawn: Option<Instant>,
 }
 
 impl Observed {
-    fn on_trial(&mut self, now: Instant, reached: bool) {
+    fn on_dial_back(&mut self, now: Instant, reached: bool) {
         // Once a dial-back has succeeded, one failure is tolerated. It may be chance, or the dialling peer may be behind
         // the same port mapping.
         if !reached && (self.passes == 0 || (self.failed_last && !self.is_source)) {
@@ -53,8 +52,8 @@ impl Observed {
         }
         self.passes = self.passes.saturating_add(reached.into());
         self.failed_last = !reached;
-        let interval = backoff(TRIAL_INTERVALS, self.passes.saturating_sub(1));
-        self.trial_at = (self.withdrawn.is_none() && !self.is_source).then_some(now + interval);
+        let interval = backoff(DIAL_BACK_INTERVALS, self.passes.saturating_sub(1));
+        self.dial_back_at = (self.withdrawn.is_none() && !self.is_source).then_some(now + interval);
     }
 }
 
@@ -89,14 +88,14 @@ impl OwnAddresses {
         self.observed.retain(|known| known.withdrawn.is_none_or(|at| now < at + RETRY_AFTER));
         if let Some(known) = self.observed.iter_mut().find(|known| known.address == address) {
             known.is_source |= !was_dialled;
-            return known.trial_at.is_some_and(|at| at <= now);
+            return known.dial_back_at.is_some_and(|at| at <= now);
         }
         let new = Observed {
             address,
             is_source: !was_dialled,
             passes: 0,
             failed_last: false,
-            trial_at: Some(now),
+            dial_back_at: Some(now),
             withdrawn: None,
         };
         self.observed.insert(0, new);
@@ -112,7 +111,7 @@ impl OwnAddresses {
         let mut withdrawn = false;
         for known in self.observed.iter_mut().filter(|known| known.withdrawn.is_none()) {
             if let Some((_, reached)) = results.iter().find(|(dialled, _)| *dialled == known.address.to_string()) {
-                known.on_trial(now, *reached);
+                known.on_dial_back(now, *reached);
                 withdrawn |= known.withdrawn.is_some();
             }
         }
@@ -120,8 +119,8 @@ impl OwnAddresses {
     }
 
     /// The time of the next dial-back of an advertised address.
-    pub(super) fn trial_at(&self) -> Option<Instant> {
-        self.observed_advertised().filter_map(|known| known.trial_at).min()
+    pub(super) fn dial_back_at(&self) -> Option<Instant> {
+        self.observed_advertised().filter_map(|known| known.dial_back_at).min()
     }
 
     fn observed_advertised(&self) -> impl Iterator<Item = &Observed> {
@@ -295,9 +294,9 @@ mod tests {
         for (reached, wait_s) in [(true, 1), (true, 2), (false, 2), (true, 4), (false, 4)] {
             assert!(!own.dialled_back(now, &[(balancer.to_string(), reached)]));
             now += Duration::from_secs(wait_s);
-            assert_eq!(own.trial_at(), Some(now));
+            assert_eq!(own.dial_back_at(), Some(now));
         }
         assert!(own.dialled_back(now, &[(balancer.to_string(), false)]));
-        assert_eq!((own.advertised(&[], &BTreeSet::new()).len(), own.trial_at()), (2, None));
+        assert_eq!((own.advertised(&[], &BTreeSet::new()).len(), own.dial_back_at()), (2, None));
     }
 }

@@ -47,7 +47,7 @@ impl Core {
             }
         };
         // Later sources take precedence over earlier ones.
-        for (peer, _) in self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts()) {
+        for (peer, _) in self.book_saver.iter().flat_map(|saver| saver.book().contacts()) {
             add(peer, None, MemberState::Gone);
         }
         for (peer, label) in self.roster.absent() {

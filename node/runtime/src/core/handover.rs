@@ -34,12 +34,13 @@ impl Core {
         if !self.subsystems.leave() && watches.is_empty() && !ledger.is_wanted(Instant::now()) {
             return self.on_delivered();
         }
-        let (tasks, canvasser, outcome) = (self.tasks.clone(), self.canvasser.clone(), Arc::clone(&self.undelivered));
+        let (tasks, receipt_collector, outcome) =
+            (self.tasks.clone(), self.receipt_collector.clone(), Arc::clone(&self.undelivered));
         let subsystems = self.subsystems.hand_over();
         banyan_system::spawn(async move {
             let begun = Instant::now();
             // The wait fails only if the core task has ended, so its result is ignored.
-            let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), subsystems);
+            let _ = tokio::join!(receipt_collector.wait(watches.clone(), HANDOVER), subsystems);
             if let Some(error) = undelivered_error(&watches) {
                 logging::warn!("{error}");
                 outcome.get_or_init(|| error);

@@ -77,7 +77,7 @@ pub(crate) enum DialFor {
     /// A join that a user of the node waits for.
     Join,
     /// An optional attempt at a direct link. Its failure is ignored.
-    Trial(PeerId),
+    Optional(PeerId),
     /// A link over a circuit.
     Circuit(PeerId),
 }
@@ -107,7 +107,7 @@ impl Core {
             HostEvent::Topics { peer, stream } => self.on_topics_stream(peer, stream),
             HostEvent::Circuit { peer, stream } => self.on_circuit_stream(peer, stream),
             HostEvent::DialFailed { dial, reason, addresses, peer } => {
-                let is_expected = matches!(self.dials.get(&dial), Some(DialFor::Trial(_) | DialFor::Circuit(_)));
+                let is_expected = matches!(self.dials.get(&dial), Some(DialFor::Optional(_) | DialFor::Circuit(_)));
                 self.on_dial_failed(dial, &reason);
                 if is_expected {
                     return;
@@ -202,7 +202,7 @@ impl Core {
                 let unreachable = is_no_response(reason) || *reason == DialFailure::NotThisMesh;
                 self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable });
             }
-            Some(DialFor::Trial(peer)) => logging::debug!(%peer, %reason, "no direct link"),
+            Some(DialFor::Optional(peer)) => logging::debug!(%peer, %reason, "no direct link"),
             Some(DialFor::Circuit(peer)) => {
                 logging::debug!(%peer, %reason, "no link over the circuit");
                 self.on_round_failed(peer);
@@ -359,7 +359,9 @@ impl Core {
                     Control::Probe(probe) => self.on_probe(from.peer, probe.clone()),
                     Control::Probed(probed) => self.on_probed(from.peer, probed.clone()),
                     Control::History(ages) => self.compare_history(ages),
-                    Control::Tree { track, message: banyan_tree::Message::Join { .. }, .. } => self.weigh(track),
+                    Control::Tree { track, message: banyan_tree::Message::Join { .. }, .. } => {
+                        self.sample_before_join(track)
+                    }
                     _ => {}
                 }
                 self.mesh.handle_input(Instant::now(), mesh::Input::Message { from: from.peer, message });

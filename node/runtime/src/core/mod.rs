@@ -81,7 +81,7 @@ use mismatches::Mismatches;
 pub(crate) use probes::Answer;
 use probes::Probes;
 use roster::Roster;
-pub(crate) use saving::BookKeeper;
+pub(crate) use saving::AddressBookSaver;
 use sites::OwnSite;
 pub use sites::check_site;
 use spares::Spares;
@@ -118,7 +118,7 @@ pub(crate) struct Parts {
     pub(crate) meters: Arc<Meters>,
     pub(crate) problems: Problems,
     pub(crate) heartbeat: Option<Heartbeat>,
-    pub(crate) book_keeper: Option<BookKeeper>,
+    pub(crate) book_saver: Option<AddressBookSaver>,
     /// How long a peer may be dead before this node tells the mesh to forget it.
     pub(crate) forget_after: Option<Duration>,
     /// Receives the error if the node cannot deliver its remaining objects at shutdown.
@@ -209,13 +209,13 @@ pub(crate) struct Core {
     forget_after: Option<Duration>,
     evidence: review::Evidence,
     heartbeat: Option<Heartbeat>,
-    book_keeper: Option<BookKeeper>,
+    book_saver: Option<AddressBookSaver>,
     uplinks: Uplinks,
     inbox: mpsc::Sender<FromLink>,
     /// The queue in which the node's other tasks report. Users have another, so that neither can crowd the other out.
     tasks: CoreQueue,
     /// The handle with which publishers and the handover ask the mesh for receipts.
-    canvasser: ReceiptCollector,
+    receipt_collector: ReceiptCollector,
     /// The callers that wait for the shutdown to finish.
     shutdown: Vec<oneshot::Sender<()>>,
     /// Whether the shutdown has begun.
@@ -232,7 +232,7 @@ pub(crate) async fn run(parts: Parts) {
     let Parts { mesh, mut host_events, mut requests, mut subsystem_queues, started, data_dir, problems, .. } = parts;
     let (inbox, mut from_links) = mpsc::channel(INBOX_MESSAGES);
     let (tasks, mut from_tasks) = mpsc::channel(INBOX_MESSAGES);
-    let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
+    let (receipt_collector, mut rounds) = mpsc::channel(INBOX_MESSAGES);
     let user_events = UserEvents::load(data_dir.as_ref());
     let publications = Publications::load(data_dir.as_ref());
     let followers = tracks::named_subscribers::Followers::load(data_dir.as_ref(), &problems);
@@ -275,7 +275,7 @@ pub(crate) async fn run(parts: Parts) {
         holds: Holds::default(),
         bulk_pace: parts.bulk_pace,
         heartbeat: parts.heartbeat,
-        book_keeper: parts.book_keeper,
+        book_saver: parts.book_saver,
         uplinks,
         events: parts.events,
         repairs: RepairLog::new(started),
@@ -299,7 +299,7 @@ pub(crate) async fn run(parts: Parts) {
         evidence: review::Evidence::restore(now_ms(), &saved),
         inbox,
         tasks: CoreQueue(tasks),
-        canvasser: ReceiptCollector(canvasser),
+        receipt_collector: ReceiptCollector(receipt_collector),
         shutdown: Vec::new(),
         stopping: false,
         awaits_only_heirs: false,
@@ -404,7 +404,7 @@ impl Core {
     fn deadline(&self) -> Instant {
         let far = Instant::now() + Duration::from_hours(1);
         let beat = self.heartbeat.as_ref().map(Heartbeat::next_beat);
-        let book = self.book_keeper.as_ref().map(BookKeeper::next_save);
+        let book = self.book_saver.as_ref().map(AddressBookSaver::next_save);
         let timers =
             [self.mesh.poll_timeout(), self.next_tick, self.subsystems_due(), beat, book, self.user_events.deadline];
         timers.into_iter().flatten().min().unwrap_or(far)
@@ -424,14 +424,14 @@ impl Core {
             self.mesh.handle_timeout(now);
         }
         if is_due(self.next_tick) {
-            self.tend_tracks(now);
+            self.maintain_tracks(now);
         }
         self.review_paths(now);
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }
-        self.tend_subsystems(now);
-        if self.book_keeper.as_ref().is_some_and(|keeper| keeper.next_save() <= now) {
+        self.maintain_subsystems(now);
+        if self.book_saver.as_ref().is_some_and(|saver| saver.next_save() <= now) {
             self.save_book(now);
         }
         if is_due(self.user_events.deadline) {
@@ -477,7 +477,7 @@ impl Core {
             }
         }
         if let Some(accuser) = self.mesh.take_accuser() {
-            self.dial_on_trial(accuser);
+            self.try_direct_link(accuser);
         }
         self.pass_found_tracks();
         self.reply_to_finished_censuses();

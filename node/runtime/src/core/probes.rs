@@ -38,7 +38,7 @@ const DIALS_BACK_MAX: usize = 8;
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The timeout of a dial-back that this node requested on its own initiative.
-const TRIAL_TIMEOUT: Duration = DIAL_BACK_TIMEOUT.saturating_mul(4);
+const OWN_DIAL_BACK_TIMEOUT: Duration = DIAL_BACK_TIMEOUT.saturating_mul(4);
 
 /// Time for a changed row to reach a linked peer.
 const ROW_DELAY: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ pub(super) struct Probes {
     /// The peers that this node is dialling back, each with the start time.
     dialling_back: BTreeMap<PeerId, Instant>,
     /// The deadline and the timer task for the next dial-back of this node's observed addresses.
-    trial: Option<(Instant, AbortOnDropHandle<()>)>,
+    dial_back_timer: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ struct PendingProbe {
 
 impl PendingProbe {
     fn is_abandoned(&self, now: Instant) -> bool {
-        self.reply.as_ref().map_or(now >= self.requested_at + TRIAL_TIMEOUT, Reply::is_closed)
+        self.reply.as_ref().map_or(now >= self.requested_at + OWN_DIAL_BACK_TIMEOUT, Reply::is_closed)
     }
 
     fn finish(self, result: Result<Answer, NodeError>) {
@@ -170,10 +170,10 @@ impl Core {
 
     /// Schedules a request that `peer` dial back this node's observed addresses. It is sent when the next dial-back is due.
     pub(super) fn ask_for_dial_back(&mut self, peer: PeerId) {
-        let Some(due) = self.own_addresses.trial_at() else { return };
+        let Some(due) = self.own_addresses.dial_back_at() else { return };
         let due = due.max(Instant::now() + ROW_DELAY);
         // There is one timer at a time, and a pending timer is never postponed.
-        if self.probes.trial.as_ref().is_some_and(|(at, timer)| *at <= due && !timer.is_finished()) {
+        if self.probes.dial_back_timer.as_ref().is_some_and(|(at, timer)| *at <= due && !timer.is_finished()) {
             return;
         }
         let tasks = self.tasks.clone();
@@ -181,7 +181,7 @@ impl Core {
             sleep_until(due.into()).await;
             tasks.post(move |core| core.on_dial_back_due(peer)).await;
         });
-        self.probes.trial = Some((due, AbortOnDropHandle::new(timer)));
+        self.probes.dial_back_timer = Some((due, AbortOnDropHandle::new(timer)));
     }
 
     fn on_dial_back_due(&mut self, peer: PeerId) {

@@ -13,14 +13,14 @@ const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::f
 
 /// The address book, its file, and the state of saving it.
 #[derive(Debug)]
-pub(crate) struct BookKeeper {
+pub(crate) struct AddressBookSaver {
     book: AddressBook,
     file: StateFile,
     next_save: Instant,
     writing: Option<BlockingHandle<()>>,
 }
 
-impl BookKeeper {
+impl AddressBookSaver {
     pub(crate) fn new(book: AddressBook, file: StateFile, now: Instant) -> Self {
         Self { book, file, next_save: now + SAVE_INTERVAL.0, writing: None }
     }
@@ -37,16 +37,16 @@ impl BookKeeper {
 impl Core {
     /// Writes the book and the measured uplink, if they have changed.
     pub(super) fn save_book(&mut self, now: Instant) {
-        let Some(keeper) = &mut self.book_keeper else { return };
-        keeper.next_save = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
-        if keeper.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
+        let Some(saver) = &mut self.book_saver else { return };
+        saver.next_save = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
+        if saver.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return; // a slow disk
         }
         let links = &self.links;
         let reached = |peer: &_| links.get(peer)?.dialled.as_ref().map(ToString::to_string);
         let mut files = Vec::new();
-        if self.mesh.refresh_book(&mut keeper.book, reached) {
-            files.push(("the addresses of peers", keeper.file.clone(), keeper.book.to_text(&self.mesh.config().mesh)));
+        if self.mesh.refresh_book(&mut saver.book, reached) {
+            files.push(("the addresses of peers", saver.file.clone(), saver.book.to_text(&self.mesh.config().mesh)));
         }
         if let Some((file, text)) = self.mesh.lasting_uplink().and_then(|rate| self.uplinks.note(rate)) {
             files.push(("the measured uplink", file, text));
@@ -54,7 +54,7 @@ impl Core {
         if files.is_empty() {
             return;
         }
-        keeper.writing = Some(spawn_blocking(move || {
+        saver.writing = Some(spawn_blocking(move || {
             for (what, file, text) in files {
                 if let Err(error) = file.write(text.as_bytes()) {
                     logging::warn!(%error, path = %file.path().display(), "cannot store {what}; is the disk full?");
@@ -67,7 +67,7 @@ impl Core {
     pub(super) async fn save_book_at_shutdown(&mut self) {
         for _ in 0..2 {
             // A write that is in progress may hold outdated addresses, so wait for it and save again.
-            if let Some(writing) = self.book_keeper.as_mut().and_then(|keeper| keeper.writing.take()) {
+            if let Some(writing) = self.book_saver.as_mut().and_then(|saver| saver.writing.take()) {
                 let _ = writing.await;
             }
             self.save_book(Instant::now());

@@ -78,7 +78,7 @@ fn is_open(stream: &mut Stream) -> bool {
 
 impl Core {
     /// Opens spare streams to the backup parents, and closes those to other peers.
-    pub(super) fn tend_spares(&mut self, now: Instant) {
+    pub(super) fn maintain_spares(&mut self, now: Instant) {
         if self.tracks.is_empty() {
             self.spares = Spares::default();
         }

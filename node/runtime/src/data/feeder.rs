@@ -251,7 +251,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
             }
             sent.count(&frame);
             #[cfg(test)]
-            let frame = super::liar::change(line, frame);
+            let frame = super::tampering_tests::change(line, frame);
             match &frame {
                 Frame::Chunk(chunk) => batch.push(&chunk.wire),
                 frame => batch.encode(|out| frame.encode(out)),

@@ -120,4 +120,4 @@ mod pacing_tests;
 mod tests;
 
 #[cfg(test)]
-pub(super) mod liar;
+pub(super) mod tampering_tests;

@@ -38,7 +38,7 @@ use super::{
 /// a seal.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// Longest time for which the stream from a former parent stays open, whatever the new parent claims to hold.
-const PARTING_MAX: Duration = Duration::from_secs(30);
+const LEAVING_MAX: Duration = Duration::from_secs(30);
 
 /// The callbacks of a pull task.
 pub(crate) trait PullEvents {
@@ -271,7 +271,7 @@ async fn write_acks(
             until = &mut leave, if leaving.is_none() => {
                 let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| line.lock().newest());
                 progress_at = Instant::now();
-                leaving = Some((until, progress_at + PARTING_MAX));
+                leaving = Some((until, progress_at + LEAVING_MAX));
                 signals.is_leaving.store(true, Ordering::Relaxed);
                 if let Some(moved) = acks.moved() {
                     moved.encode(&mut bytes);

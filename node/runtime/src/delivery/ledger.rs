@@ -98,9 +98,9 @@ struct Record {
 impl Ledger {
     /// Opens the account of a new subscriber.
     pub(crate) fn open(self: &Arc<Self>, shared: Arc<SharedTrack>, place: PlaceId) -> Account {
-        let (mut books, counts) = (lock(&self.0), Arc::<Counts>::default());
-        books.next_id += 1;
-        let (id, joined) = (books.next_id, Instant::now());
+        let (mut ledger, counts) = (lock(&self.0), Arc::<Counts>::default());
+        ledger.next_id += 1;
+        let (id, joined) = (ledger.next_id, Instant::now());
         let reading = Reading {
             shared,
             place,
@@ -112,15 +112,16 @@ impl Ledger {
             is_watched: false,
             follows: false,
         };
-        books.open.insert(id, reading);
+        ledger.open.insert(id, reading);
         Account { ledger: Arc::clone(self), id, counts, skipped: 0, needs_confirmation: false }
     }
 
     /// This node's receipt for the publication `subject`; `None` if no local subscriber reads or has read it.
     pub(crate) fn receipt(&self, now: Instant, subject: &Subject) -> Option<Receipt> {
-        let books = &mut *lock(&self.0);
+        let ledger = &mut *lock(&self.0);
         let (mut found, mut accounts, mut first_closed) = (Vec::new(), Vec::new(), None);
-        for record in books.records.iter_mut().filter(|it| Some(it.epoch) == subject.epoch && it.track == subject.track)
+        for record in
+            ledger.records.iter_mut().filter(|it| Some(it.epoch) == subject.epoch && it.track == subject.track)
         {
             if subject.ended_ms.is_some() {
                 record.wanted_until = record.wanted_until.min(now + ANSWER_WAIT);
@@ -132,7 +133,7 @@ impl Ledger {
                 Receipt { open: false, consumed: record.confirmed, held: true, progress: 0, late: record.is_late },
             ));
         }
-        let open = books.open.iter_mut().filter(|(id, it)| it.shared.name == subject.track && !accounts.contains(id));
+        let open = ledger.open.iter_mut().filter(|(id, it)| it.shared.name == subject.track && !accounts.contains(id));
         for (_, reading) in open {
             reading.is_watched |= subject.follows_up;
             found.extend(reading.receipt(subject).map(|receipt| (reading.joined, receipt)));
@@ -156,12 +157,12 @@ impl Ledger {
     /// The last time that a local subscriber read another publication of the track instead of `subject`. That is when the
     /// subscriber finished reading, or `now` if it is still reading.
     pub(crate) fn last_diverted(&self, now: Instant, subject: &Subject) -> Option<Instant> {
-        let books = lock(&self.0);
-        let records = || books.records.iter().filter(|it| it.track == subject.track);
+        let ledger = lock(&self.0);
+        let records = || ledger.records.iter().filter(|it| it.track == subject.track);
         let readers: Vec<u64> = records().filter(|it| Some(it.epoch) == subject.epoch).map(|it| it.account).collect();
-        let finished = records().filter(|it| !books.open.contains_key(&it.account));
+        let finished = records().filter(|it| !ledger.open.contains_key(&it.account));
         let finishing =
-            books.open.iter().filter(|(_, it)| it.shared.name == subject.track && it.receipt(subject).is_none());
+            ledger.open.iter().filter(|(_, it)| it.shared.name == subject.track && it.receipt(subject).is_none());
         let ended = subject.ended_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
         finished
             .map(|it| (it.account, it.joined, it.closed))
@@ -267,13 +268,13 @@ impl Account {
     /// Records that a durable subscriber received the objects of `epoch` below `id` from an earlier subscription. If that one was
     /// on this node, the account takes its record over.
     pub(crate) fn resume_at(&self, epoch: u64, id: u64) {
-        let books = &mut *lock(&self.ledger.0);
-        let Some(reading) = books.open.get(&self.id) else { return };
-        let earlier = books.records.iter().rposition(|record| {
-            let is_stopped = record.follows && !books.open.contains_key(&record.account);
+        let ledger = &mut *lock(&self.ledger.0);
+        let Some(reading) = ledger.open.get(&self.id) else { return };
+        let earlier = ledger.records.iter().rposition(|record| {
+            let is_stopped = record.follows && !ledger.open.contains_key(&record.account);
             is_stopped && record.epoch == epoch && record.track == reading.shared.name
         });
-        let consumed = earlier.and_then(|index| books.records.remove(index)).map(|record| record.consumed);
+        let consumed = earlier.and_then(|index| ledger.records.remove(index)).map(|record| record.consumed);
         self.counts.consumed.store(consumed.map_or(id, |consumed| consumed.min(id)), Relaxed);
         self.counts.next.store(id, Relaxed);
     }
@@ -325,13 +326,13 @@ impl Account {
         lock(&self.ledger.0).open.entry(self.id).and_modify(|it| (it.joined, it.is_ending) = (joined, false));
     }
 
-    fn record(&self, books: &mut LedgerState, is_confirmed: bool) {
-        let Some(reading) = books.open.get_mut(&self.id) else { return };
+    fn record(&self, ledger: &mut LedgerState, is_confirmed: bool) {
+        let Some(reading) = ledger.open.get_mut(&self.id) else { return };
         let Some(epoch) = reading.epoch.take() else { return };
         let closed = Instant::now();
         let is_wanted = std::mem::take(&mut reading.is_watched) && is_confirmed;
-        if books.records.len() == RECORDS_MAX {
-            books.records.pop_front();
+        if ledger.records.len() == RECORDS_MAX {
+            ledger.records.pop_front();
         }
         let consumed = self.counts.consumed.load(Relaxed);
         let confirmed = match self.counts.written.load(Relaxed) {
@@ -339,7 +340,7 @@ impl Account {
             0 => None,
             written => Some(consumed.saturating_sub(self.counts.given.load(Relaxed).saturating_sub(written))),
         };
-        books.records.push_back(Record {
+        ledger.records.push_back(Record {
             account: self.id,
             track: reading.shared.name.clone(),
             epoch,
@@ -356,9 +357,9 @@ impl Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
-        let books = &mut *lock(&self.ledger.0);
-        self.record(books, !self.needs_confirmation);
-        books.open.remove(&self.id);
+        let ledger = &mut *lock(&self.ledger.0);
+        self.record(ledger, !self.needs_confirmation);
+        ledger.open.remove(&self.id);
     }
 }
 

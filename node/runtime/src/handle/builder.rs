@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, watch};
 use super::node::Node;
 use crate::{
     control::{Hello, PROTOCOL_VERSION},
-    core::{self, BookKeeper, Heartbeat, Parts, SubsystemQueues, Subsystems, check_site, check_tags},
+    core::{self, AddressBookSaver, Heartbeat, Parts, SubsystemQueues, Subsystems, check_site, check_tags},
     event_log::EventLog,
     meters::Meters,
     seeds,
@@ -423,9 +423,9 @@ impl Builder {
         })?;
         let mut config = self.mesh_config(bootstraps.len());
         config.program_version = Some(env!("CARGO_PKG_VERSION"));
-        let book_keeper = data_dir.as_ref().map(|dir| {
+        let book_saver = data_dir.as_ref().map(|dir| {
             config.address_book = dir.address_book(&self.mesh);
-            BookKeeper::new(config.address_book.clone(), dir.address_book_file(), Instant::now())
+            AddressBookSaver::new(config.address_book.clone(), dir.address_book_file(), Instant::now())
         });
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
@@ -496,7 +496,7 @@ impl Builder {
             meters,
             problems,
             heartbeat: self.heartbeat,
-            book_keeper,
+            book_saver,
             forget_after: self.forget_after,
             undelivered: Arc::clone(&node.undelivered),
         }));

@@ -10,8 +10,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::super::{Core, links::DialFor};
 
-/// Maximum number of pending trial dials: attempts at a direct link whose failure is ignored.
-const TRIAL_DIALS_MAX: usize = 8;
+/// Maximum number of pending optional dials: attempts at a direct link whose failure is ignored.
+const OPTIONAL_DIALS_MAX: usize = 8;
 /// How long an incoming circuit waits for the dial-back. A link that replaced it at once would break its first streams.
 const DIAL_BACK_HEAD_START: Duration = Duration::from_secs(1);
 /// The shortest interval between two dials of a peer whose link is a circuit. The longest is twice as long.
@@ -28,24 +28,24 @@ pub(in crate::core) struct Forwarding {
 impl Core {
     /// Dials `peer` unless it has a direct link or is being dialled. A failure has no effect: if it raised a suspicion,
     /// two nodes would dial each other back for ever.
-    pub(in crate::core) fn dial_on_trial(&mut self, peer: PeerId) {
-        let trials = self.dials.values().filter(|purpose| matches!(purpose, DialFor::Trial(_))).count();
-        if self.carries_circuits(&peer) || self.is_dialling(peer) || trials >= TRIAL_DIALS_MAX || self.stopping {
+    pub(in crate::core) fn try_direct_link(&mut self, peer: PeerId) {
+        let optional = self.dials.values().filter(|purpose| matches!(purpose, DialFor::Optional(_))).count();
+        if self.has_direct_link(&peer) || self.is_dialling(peer) || optional >= OPTIONAL_DIALS_MAX || self.stopping {
             return;
         }
-        self.dial(DialFor::Trial(peer), Some(peer), self.addresses_of(&peer));
+        self.dial(DialFor::Optional(peer), Some(peer), self.addresses_of(&peer));
     }
 
     /// Whether a direct dial of `peer` is pending.
     pub(super) fn is_dialling(&self, peer: PeerId) -> bool {
-        self.dials.values().any(|purpose| [DialFor::Peer(peer), DialFor::Trial(peer)].contains(purpose))
+        self.dials.values().any(|purpose| [DialFor::Peer(peer), DialFor::Optional(peer)].contains(purpose))
     }
 
     /// Dials `asker` back, and accepts its circuit through `forwarder` a moment later.
     pub(super) fn on_circuit_arrival(&mut self, forwarder: PeerId, asker: PeerId, stream: Stream) {
         let Some(link) = self.links.get(&forwarder) else { return };
         let circuit = Circuit { forwarder, stream, activity: Arc::clone(&link.activity) };
-        self.dial_on_trial(asker);
+        self.try_direct_link(asker);
         self.accept_circuit_later(asker, circuit);
     }
 
@@ -62,7 +62,7 @@ impl Core {
         if is_crossing && self.mesh.me() < asker {
             // The circuit that this node dials would replace this one.
             self.accept_circuit_later(asker, circuit);
-        } else if !self.carries_circuits(&asker) {
+        } else if !self.has_direct_link(&asker) {
             self.host.accept_circuit(circuit);
         }
     }
@@ -86,7 +86,7 @@ impl Core {
 
     fn on_direct_due(&mut self, peer: PeerId) {
         if !self.subsystems.needs_same_link(&peer) {
-            self.dial_on_trial(peer);
+            self.try_direct_link(peer);
         }
     }
 }

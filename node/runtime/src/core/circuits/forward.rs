@@ -47,8 +47,7 @@ impl Core {
             }
             return;
         }
-        if self.carries_circuits(&asker) && self.carries_circuits(&target) && self.circuits.forwarded.add(asker, target)
-        {
+        if self.has_direct_link(&asker) && self.has_direct_link(&target) && self.circuits.forwarded.add(asker, target) {
             self.forward(asker, target, stream);
         }
     }

@@ -33,7 +33,7 @@ pub(super) struct Circuits {
 impl Core {
     /// Reads the opening of a stream from `from`. Circuits are not nested, so its link must be direct.
     pub(super) fn on_circuit_stream(&self, from: PeerId, mut stream: Stream) {
-        if !self.carries_circuits(&from) {
+        if !self.has_direct_link(&from) {
             return;
         }
         let tasks = self.tasks.clone();
@@ -51,7 +51,7 @@ impl Core {
     }
 
     /// Whether `peer` has a direct link.
-    fn carries_circuits(&self, peer: &PeerId) -> bool {
+    fn has_direct_link(&self, peer: &PeerId) -> bool {
         self.links.get(peer).is_some_and(|link| link.forwarding.is_none())
     }
 }

@@ -140,13 +140,13 @@ impl Core {
         let unlinked: Vec<PeerId> =
             others.filter(|peer| !self.links.contains_key(peer)).take(DIALS_PER_ROUND).collect();
         for peer in unlinked {
-            self.dial_on_trial(peer);
+            self.try_direct_link(peer);
         }
     }
 
     /// Asks the linked peers for a circuit to `target`. The first `dialling` of them are to dial it if necessary.
     fn ask_for_circuit(&mut self, target: PeerId, dialling: usize) {
-        let mut peers: Vec<PeerId> = self.links.keys().copied().filter(|peer| self.carries_circuits(peer)).collect();
+        let mut peers: Vec<PeerId> = self.links.keys().copied().filter(|peer| self.has_direct_link(peer)).collect();
         let Searches { running, hubs, .. } = &mut self.circuits.searches;
         let Some(search) = running.get_mut(&target) else { return };
         if let Some(tried) = search.tried.take() {

@@ -80,7 +80,7 @@ impl Core {
             is_bootstrap_foreign: matches!(self.evidence.bootstrap_failure, Some((_, DialFailure::NotThisMesh))),
             has_met_peers: self.mesh.table().iter().any(|(_, row)| row.peer != self.mesh.me()),
             had_peers: self.roster.absent().next().is_some()
-                || self.book_keeper.iter().any(|keeper| keeper.book().contacts().next().is_some()),
+                || self.book_saver.iter().any(|saver| saver.book().contacts().next().is_some()),
             is_duplicated: self.mismatches.is_duplicated(now),
             twins: self.mismatches.twins(now).map(|peer| self.name_of(&peer)).collect(),
             shared_labels: self.shared_labels(),
@@ -220,7 +220,7 @@ impl Core {
         let was_left = has_last_left && !is_losing;
         vanished.extend(dead);
         let is_losing_several = is_losing && vanished.len() > 1 && !is_excused;
-        let contacts = self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts());
+        let contacts = self.book_saver.iter().flat_map(|saver| saver.book().contacts());
         Some(Isolation {
             interface_fault: self.interface_fault(),
             unreachable: self.unreachable(),
@@ -267,7 +267,7 @@ impl Core {
 
     /// The `strangers` that matter: not those that have joined since, and not forgotten ones, which are locked out on purpose.
     fn refused(&self, strangers: &[Stranger]) -> Vec<Refused> {
-        let contacts = self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts());
+        let contacts = self.book_saver.iter().flat_map(|saver| saver.book().contacts());
         let contacts: Vec<PeerId> = contacts.map(|(peer, _)| peer).collect();
         let mut refused = Vec::new();
         for Stranger { peer, refused: at, was_dialled, is_neighbour } in strangers.iter().copied() {

@@ -7,7 +7,7 @@
 //! | has an input for a subsystem | [`Core::on_subsystem_input`] |
 //! | has gained or lost a link | [`Core::subsystems_link_up`], [`Subsystems::on_link_down`] |
 //! | has new settings | [`Subsystems::set_rules`], [`Core::subsystems_tags_changed`] |
-//! | runs its timers | [`Core::subsystems_due`], [`Core::tend_subsystems`] |
+//! | runs its timers | [`Core::subsystems_due`], [`Core::maintain_subsystems`] |
 //! | shuts down | [`Subsystems::leave`], [`Subsystems::hand_over`], [`Subsystems::stop`], [`Subsystems::close`], in this order |
 //!
 //! A subsystem gets its links from the table of [holds](super::holds), and keeps no such table itself.
@@ -151,15 +151,15 @@ impl Core {
         self.update_topics_peers(now);
     }
 
-    /// When [`Core::tend_subsystems`] next has work.
+    /// When [`Core::maintain_subsystems`] next has work.
     pub(super) fn subsystems_due(&self) -> Option<Instant> {
         [self.subsystems.sessions.next_tick, self.topics_due()].into_iter().flatten().min()
     }
 
     /// Handles the subsystems' timers that are due.
-    pub(super) fn tend_subsystems(&mut self, now: Instant) {
+    pub(super) fn maintain_subsystems(&mut self, now: Instant) {
         if self.subsystems.sessions.next_tick.is_some_and(|at| at <= now) {
-            self.tend_sessions(now);
+            self.maintain_sessions(now);
         }
         if self.topics_due().is_some_and(|at| at <= now) {
             self.update_topics_peers(now);

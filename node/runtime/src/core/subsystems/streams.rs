@@ -254,7 +254,7 @@ impl Core {
     }
 
     /// Holds the links of the sessions that are in use, and releases the others.
-    pub(super) fn tend_sessions(&mut self, now: Instant) {
+    pub(super) fn maintain_sessions(&mut self, now: Instant) {
         for streams in self.subsystems.sessions.peers.values_mut() {
             streams.waiting.retain(|reply| !reply.is_closed());
         }

@@ -25,8 +25,8 @@ use crate::{
 };
 
 /// Maximum number of fetches that this node serves on a track: in total, and to one peer. A refused peer tries again.
-const LENDINGS_MAX: usize = 64;
-const LENDINGS_OF_PEER_MAX: usize = 2;
+const FETCHES_MAX: usize = 64;
+const FETCHES_OF_PEER_MAX: usize = 2;
 /// The minimum time between two reports of a track's missing objects. A slow subscriber may skip at every read.
 const LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,13 +35,13 @@ const LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct History {
     pub(super) replica: Replica,
     fetching: Option<AbortOnDropHandle<()>>,
-    lendings: Vec<(PeerId, AbortOnDropHandle<()>)>,
+    served_fetches: Vec<(PeerId, AbortOnDropHandle<()>)>,
     losses_reported: Option<Instant>,
 }
 
 impl Core {
     /// Does the periodic work on the history of `track`. Returns whether more is pending.
-    pub(super) fn tend_history(&mut self, now: Instant, track: &TrackName) -> bool {
+    pub(super) fn maintain_history(&mut self, now: Instant, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get_mut(track) else { return false };
         let shared = Arc::clone(&local.shared);
         if let Some(line) = shared.line() {
@@ -98,7 +98,7 @@ impl Core {
         };
         answer(&mut local.history.replica, &mut local.shared.lock().epochs);
         local.shared.changed.notify();
-        self.tend_history(now, track);
+        self.maintain_history(now, track);
         self.leave_if_handed_over();
     }
 
@@ -107,7 +107,7 @@ impl Core {
         let now = Instant::now();
         for (track, local) in &mut self.tracks {
             local.history.replica.begin_handover(now, &mut self.mesh, track, &local.shared.lock().epochs);
-            local.rest = None;
+            local.idle = None;
         }
     }
 
@@ -149,16 +149,16 @@ impl Core {
         if let Some(line) = local.shared.line() {
             line.announce(now);
         }
-        self.tend_history(now, track);
+        self.maintain_history(now, track);
     }
 
     /// Starts sending kept objects to `peer` on `stream`, if the rules and the limits permit.
     pub(super) fn on_fetch_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
         let Some(local) = self.tracks.get_mut(&opening.track) else { return };
-        let lendings = &mut local.history.lendings;
-        lendings.retain(|(_, task)| !task.is_finished());
-        let of_peer = lendings.iter().filter(|(asker, _)| *asker == peer).count();
-        let has_room = lendings.len() < LENDINGS_MAX && of_peer < LENDINGS_OF_PEER_MAX;
+        let served_fetches = &mut local.history.served_fetches;
+        served_fetches.retain(|(_, task)| !task.is_finished());
+        let of_peer = served_fetches.iter().filter(|(asker, _)| *asker == peer).count();
+        let has_room = served_fetches.len() < FETCHES_MAX && of_peer < FETCHES_OF_PEER_MAX;
         if !has_room || !self.mesh.may_read_history(&opening.track, &peer) {
             return;
         }
@@ -169,6 +169,6 @@ impl Core {
                 logging::debug!(track = %opening.track, asker = %peer, %error, "the upload of retained objects was interrupted");
             }
         });
-        lendings.push((peer, AbortOnDropHandle::new(task)));
+        served_fetches.push((peer, AbortOnDropHandle::new(task)));
     }
 }

@@ -61,13 +61,14 @@ pub(in crate::core) enum Urgency {
 impl Core {
     /// Visits every track that is not idle: reports the rings' bounds to the trees, evicts old objects, and detects
     /// dropped publishers and subscribers.
-    pub(in crate::core) fn tend_tracks(&mut self, now: Instant) {
+    pub(in crate::core) fn maintain_tracks(&mut self, now: Instant) {
         for track in self.mesh.take_concerned() {
             self.wake_track(&track);
         }
-        let rests = |local: &LocalTrack| local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared));
+        let is_still_idle =
+            |local: &LocalTrack| local.idle.as_ref().is_some_and(|idle| idle.is_still_idle(now, &local.shared));
         let mut awake: Vec<TrackName> =
-            self.tracks.iter().filter(|(_, local)| !rests(local)).map(|(track, _)| track.clone()).collect();
+            self.tracks.iter().filter(|(_, local)| !is_still_idle(local)).map(|(track, _)| track.clone()).collect();
         if let Some(first) = self.next_visit.take() {
             let visited = awake.partition_point(|track| *track < first);
             awake.rotate_left(visited);
@@ -86,25 +87,25 @@ impl Core {
             let Some(local) = self.tracks.get(&track) else { continue };
             // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
             let silent_since = if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
-            let mut rest = IdleState::begin(now, silent_since, &local.shared);
-            let mut need = self.tend_track(now, &track);
+            let mut idle = IdleState::begin(now, silent_since, &local.shared);
+            let mut need = self.maintain_track(now, &track);
             if need != Urgency::Quiet && self.tracks.len() > MANY_TRACKS && self.line_of(&track).is_none() {
                 need = Urgency::Quiet;
-                rest.end_soon(now);
+                idle.end_soon(now);
             }
             most = most.max(need);
             all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_large_mesh(&track);
             // A heavy track never counts as idle: even during a pause its traffic is sampled.
             let is_light = self.mesh.tree(&track).is_none_or(|tree| tree.load().is_light());
-            let may_rest = need == Urgency::Quiet && is_light && !self.mesh.lacks_places(&track);
+            let is_idle = need == Urgency::Quiet && is_light && !self.mesh.lacks_places(&track);
             if let Some(local) = self.tracks.get_mut(&track) {
-                local.rest = (may_rest && local.unused_since.is_none()).then_some(rest);
+                local.idle = (is_idle && local.unused_since.is_none()).then_some(idle);
             }
         }
         self.sample_traffic(now, all_slow);
         self.search_newest(now);
         self.judge_named_subscribers(now, false);
-        self.tend_spares(now);
+        self.maintain_spares(now);
         self.leave_if_handed_over();
         let interval = if most < Urgency::Soon && self.next_visit.is_none() { QUIET_TICK } else { TRACK_TICK };
         self.next_tick = (!self.tracks.is_empty()).then(|| (now + interval).max(Instant::now() + TICK_PAUSE_MIN));
@@ -157,7 +158,7 @@ impl Core {
     }
 
     /// Does the periodic work for `track`. Returns how soon the track needs the next visit.
-    pub(in crate::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Urgency {
+    pub(in crate::core) fn maintain_track(&mut self, now: Instant, track: &TrackName) -> Urgency {
         let Some(local) = self.tracks.get_mut(track) else {
             return Urgency::Quiet;
         };
@@ -226,7 +227,7 @@ impl Core {
             self.move_pulls_off_links(track);
         }
         self.limit_memory(now, track);
-        if self.tend_history(now, track) {
+        if self.maintain_history(now, track) {
             (quiet, is_urgent) = (false, true);
         }
         self.report_forwarded(now, track);

@@ -117,7 +117,7 @@ pub(super) struct LocalTrack {
     history: History,
     memory: Memory,
     /// Set while the track is idle.
-    rest: Option<IdleState>,
+    idle: Option<IdleState>,
     /// `(time, bytes)`: when the track was last active, and the total bytes received until that time.
     active: (Instant, u64),
 }
@@ -174,7 +174,7 @@ impl LocalTrack {
             switch: None,
             history: History::default(),
             memory: Memory::default(),
-            rest: None,
+            idle: None,
             active: (now, 0),
         }
     }
@@ -250,7 +250,7 @@ impl Core {
         let now = Instant::now();
         self.next_tick.get_or_insert(now + TRACK_TICK);
         let local = self.tracks.entry(track.clone()).or_insert_with(|| LocalTrack::new(track.clone(), now));
-        local.rest = None;
+        local.idle = None;
         local
     }
 
@@ -262,7 +262,7 @@ impl Core {
     /// Includes `track` in the periodic work of the next tick, even if the track is idle.
     pub(super) fn wake_track(&mut self, track: &TrackName) {
         if let Some(local) = self.tracks.get_mut(track) {
-            local.rest = None;
+            local.idle = None;
         }
     }
 
@@ -329,7 +329,7 @@ impl Core {
         }
         local.set_published(&line, age.map(|_| now), is_resumable);
         self.tick_soon(now);
-        Ok(Publisher::new(track, line, sealer, self.canvasser.clone()).resumable(is_resumable))
+        Ok(Publisher::new(track, line, sealer, self.receipt_collector.clone()).resumable(is_resumable))
     }
 
     /// Lets a publisher with a store continue the publication `line`, which this node still has. Its readers notice nothing.
@@ -359,7 +359,7 @@ impl Core {
         local.set_published(&line, Some(now), true);
         local.shared.set_origin_lost(false);
         self.tick_soon(now);
-        Ok(Publisher::new(track, line, None, self.canvasser.clone()).resumable(true))
+        Ok(Publisher::new(track, line, None, self.receipt_collector.clone()).resumable(true))
     }
 
     /// The publication that this node serves as the origin of a track.

@@ -228,7 +228,7 @@ impl Core {
         let now = Instant::now();
         self.mesh.handle_input(now, mesh::Input::ParentOpened { track: track.clone(), peer, ticket });
         // Peers may ask to become children at once, so the tree must know where the ring begins.
-        self.tend_track(now, track);
+        self.maintain_track(now, track);
     }
 
     fn on_pull_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: String) {

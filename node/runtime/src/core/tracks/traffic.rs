@@ -23,7 +23,7 @@ impl Core {
     /// Takes a sample if one is due.
     pub(super) fn sample_traffic(&mut self, now: Instant, all_slow: bool) {
         let is_blocked =
-            |local: &LocalTrack| local.rest.is_none() && local.sent.values().any(|sent| sent.blocked.is_running());
+            |local: &LocalTrack| local.idle.is_none() && local.sent.values().any(|sent| sent.blocked.is_running());
         let passed = now.saturating_duration_since(self.traffic_sampled);
         if passed >= SLOW_SAMPLE_INTERVAL
             || passed >= SAMPLE_EVERY + self.sample_pause() && (!all_slow || self.tracks.values().any(is_blocked))
@@ -38,13 +38,13 @@ impl Core {
     }
 
     /// Samples the objects that the mesh has not been told of. Called before the mesh decides on a peer's request for `track`.
-    pub(in crate::core) fn weigh(&mut self, track: &TrackName) {
+    pub(in crate::core) fn sample_before_join(&mut self, track: &TrackName) {
         if self.traffic_sampled.elapsed() < self.sample_pause() {
             return;
         }
         let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
         if local.published.as_ref().is_some_and(|line| line.lock().weighed_bytes() != local.sampled.1) {
-            local.rest = None;
+            local.idle = None;
             self.sample_now(Instant::now());
         }
     }
@@ -54,7 +54,7 @@ impl Core {
         let mesh = &self.mesh;
         let has_many = self.tracks.len() > MANY_TRACKS;
         let busy =
-            self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
+            self.tracks.iter_mut().filter(|(_, local)| local.idle.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
         let mut tracks: Vec<TrackTraffic> = Vec::new();
         for (track, local) in busy.filter(|(_, local)| !has_many || local.shared.line().is_some()) {
             tracks.push(local.sample(now, period, track, mesh.tree(track)));
