@@ -11,7 +11,7 @@ use banyan_system::now_ms;
 use bytes::Bytes;
 
 use super::{
-    data::line::{Line, SharedTrack},
+    data::buffer::{SharedTrack, TrackBuffer},
     delivery::ledger::{Account, Ledger, Written},
     taken::Taken,
     types::{NodeError, Start},
@@ -83,7 +83,7 @@ pub enum Followed {
 #[derive(Debug)]
 pub struct Follower {
     shared: Arc<SharedTrack>,
-    follow: Follow<Arc<Line>>,
+    follow: Follow<Arc<TrackBuffer>>,
     account: Account,
     /// The position at which the subscriber was asked to start.
     resumed_at: Option<Position>,
@@ -150,16 +150,16 @@ impl Follower {
     pub async fn take_next(&mut self) -> Result<Taken<Followed>, NodeError> {
         loop {
             let changed = self.shared.changed.count();
-            let watched = self.follow.line().map(|line| (Arc::clone(line), line.data.count()));
+            let watched = self.follow.line().map(|buffer| (Arc::clone(buffer), buffer.data.count()));
             if let Some(followed) = self.take_ready()? {
                 return Ok(followed);
             }
             match (self.follow.line(), watched) {
-                (Some(line), Some((watched, data))) if Arc::ptr_eq(line, &watched) => tokio::select! {
-                    () = line.data.changed_since(data) => {}
+                (Some(buffer), Some((watched, data))) if Arc::ptr_eq(buffer, &watched) => tokio::select! {
+                    () = buffer.data.changed_since(data) => {}
                     () = self.shared.changed.changed_since(changed) => {}
                 },
-                // The subscriber has just opened the line: loop again to read its notifier's count before waiting.
+                // The subscriber has just opened the buffer: loop again to read its notifier's count before waiting.
                 (Some(_), _) => {}
                 (None, _) => self.shared.changed.changed_since(changed).await,
             }
@@ -177,7 +177,7 @@ impl Follower {
         async move {
             loop {
                 let changed = shared.changed.count();
-                if shared.line().is_some() {
+                if shared.buffer().is_some() {
                     return;
                 }
                 shared.changed.changed_since(changed).await;

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    data::{line::Line, sealer::Sealer},
+    data::{buffer::TrackBuffer, sealer::Sealer},
     delivery::collection::{RIVAL_PATIENCE, ReceiptCollector, Wait, Watch},
     types::NodeError,
 };
@@ -62,7 +62,7 @@ const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Publisher {
     track: TrackName,
-    line: Arc<Line>,
+    buffer: Arc<TrackBuffer>,
     /// Signs the published objects. `None` unless the track is signed.
     sealer: Option<Arc<Sealer>>,
     interrupt_on_drop: bool,
@@ -90,13 +90,13 @@ enum Ending {
 impl Publisher {
     pub(crate) fn new(
         track: TrackName,
-        line: Arc<Line>,
+        buffer: Arc<TrackBuffer>,
         sealer: Option<Arc<Sealer>>,
         receipt_collector: ReceiptCollector,
     ) -> Self {
-        let is_stored = line.lock().is_stored();
+        let is_stored = buffer.lock().is_stored();
         Self {
-            line,
+            buffer,
             is_stored,
             track,
             sealer,
@@ -117,7 +117,7 @@ impl Publisher {
 
     /// Starts recording the track's receivers, in addition to those already in `waiting`.
     pub fn observe(mut self, waiting: Option<Tally>) -> Self {
-        let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
+        let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.buffer)), waiting, true);
         let task = banyan_system::spawn(self.receipt_collector.clone().observe(Arc::clone(&watch)));
         self.observed = Some((watch, AbortOnDropHandle::new(task)));
         self
@@ -126,19 +126,19 @@ impl Publisher {
     /// The publishing epoch.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.line.epoch
+        self.buffer.epoch
     }
 
     /// Completes with the error when the publication is taken over, also while nothing is sent.
     pub fn taken_over(&self) -> impl Future<Output = NodeError> + Send + use<> {
-        let (line, track) = (Arc::clone(&self.line), self.track.clone());
+        let (buffer, track) = (Arc::clone(&self.buffer), self.track.clone());
         async move {
             loop {
-                let seen = line.followed.count();
-                if line.is_taken_over() {
+                let seen = buffer.followed.count();
+                if buffer.is_taken_over() {
                     return NodeError::TakenOver(track);
                 }
-                line.followed.changed_since(seen).await;
+                buffer.followed.changed_since(seen).await;
             }
         }
     }
@@ -167,20 +167,20 @@ impl Publisher {
             self.wait_for_follower().await?;
         }
         // The wait also ends if this call is cancelled.
-        let _held = DropGuard::new(&self.line.held, |held| {
+        let _held = DropGuard::new(&self.buffer.held, |held| {
             if held.is_running() {
                 held.stop(Instant::now());
             }
         });
         loop {
-            let seen = self.line.acks.count();
+            let seen = self.buffer.acks.count();
             self.check()?;
             if let Some(id) = self.try_publish(&payload, mark) {
                 return Ok(id);
             }
-            self.line.held.start(Instant::now());
+            self.buffer.held.start(Instant::now());
             // Time out and check again, because the send window can grow without an acknowledgement.
-            let _ = timeout(RECHECK_INTERVAL, self.line.acks.changed_since(seen)).await;
+            let _ = timeout(RECHECK_INTERVAL, self.buffer.acks.changed_since(seen)).await;
         }
     }
 
@@ -188,26 +188,26 @@ impl Publisher {
     /// link is at fault.
     async fn wait_for_follower(&self) -> Result<(), NodeError> {
         loop {
-            let seen = self.line.followed.count();
-            let is_unread = self.line.lock().awaits_follower();
-            self.line.set_unread(is_unread);
+            let seen = self.buffer.followed.count();
+            let is_unread = self.buffer.lock().awaits_follower();
+            self.buffer.set_unread(is_unread);
             if !is_unread {
                 return Ok(());
             }
             self.check()?;
-            let _ = timeout(RECHECK_INTERVAL, self.line.followed.changed_since(seen)).await;
+            let _ = timeout(RECHECK_INTERVAL, self.buffer.followed.changed_since(seen)).await;
         }
     }
 
     fn check(&self) -> Result<(), NodeError> {
-        if self.line.is_taken_over() {
+        if self.buffer.is_taken_over() {
             return Err(NodeError::TakenOver(self.track.clone()));
         }
-        if self.line.is_shut() { Err(NodeError::Shutdown) } else { Ok(()) }
+        if self.buffer.is_shut() { Err(NodeError::Shutdown) } else { Ok(()) }
     }
 
     fn try_publish(&self, payload: &Bytes, mark: Mark) -> Option<u64> {
-        let mut track = self.line.lock();
+        let mut track = self.buffer.lock();
         let now = Instant::now();
         if !track.may_publish_at(now, payload.len()) {
             return None;
@@ -218,7 +218,7 @@ impl Publisher {
         if let Some(sealer) = &self.sealer {
             sealer.published(now);
         }
-        self.line.announce(now);
+        self.buffer.announce(now);
         Some(id)
     }
 
@@ -250,7 +250,7 @@ impl Publisher {
         let delivery = watch.tally().delivery();
         self.check_rivals(&watch, !delivery.receivers.is_empty() && delivery.is_complete())?;
         if watch.tally().is_settled(wait.goal) {
-            self.line.set_delivered();
+            self.buffer.set_delivered();
         }
         Ok(delivery)
     }
@@ -281,8 +281,8 @@ impl Publisher {
         result?;
         let observed = self.observed.take().map(|(watch, _)| watch);
         let follows_up = wait.goal == Goal::Consumed;
-        let watch =
-            observed.unwrap_or_else(|| Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), None, follows_up));
+        let watch = observed
+            .unwrap_or_else(|| Watch::new(self.track.clone(), Some(Arc::clone(&self.buffer)), None, follows_up));
         self.receipt_collector.wait(vec![Arc::clone(&watch)], wait).await?;
         Ok(watch)
     }
@@ -322,35 +322,35 @@ impl Publisher {
         let now = Instant::now();
         if self.is_stored && how != Ending::Complete {
             if how == Ending::Paused {
-                self.line.lock().rest();
+                self.buffer.lock().rest();
             }
-            self.line.set_unread(false);
-            self.line.set_detached(true);
-            return self.line.announce(now);
+            self.buffer.set_unread(false);
+            self.buffer.set_detached(true);
+            return self.buffer.announce(now);
         }
         let interrupted = how == Ending::Interrupted;
         // No end is written if the track continues in another epoch, or this epoch on the next node.
-        let is_suspended = interrupted && self.is_resumable && self.line.is_shut();
-        let ends = !self.line.is_taken_over() && !is_suspended;
+        let is_suspended = interrupted && self.is_resumable && self.buffer.is_shut();
+        let ends = !self.buffer.is_taken_over() && !is_suspended;
         if ends {
-            self.line.ended.get_or_init(|| now);
+            self.buffer.ended.get_or_init(|| now);
         }
         if ends && !interrupted {
-            let mut track = self.line.lock();
+            let mut track = self.buffer.lock();
             if how == Ending::Paused { Track::pause(&mut track) } else { Track::finish(&mut track) }
         }
         match &self.sealer {
             Some(sealer) => sealer.close(ends && interrupted),
-            None if ends && interrupted => self.line.acking(|track| track.interrupt(now)),
+            None if ends && interrupted => self.buffer.acking(|track| track.interrupt(now)),
             None => {}
         }
-        self.line.announce(now);
+        self.buffer.announce(now);
     }
 }
 
 impl Drop for Publisher {
     fn drop(&mut self) {
-        let interrupted = self.interrupt_on_drop || self.line.is_shut() || std::thread::panicking();
+        let interrupted = self.interrupt_on_drop || self.buffer.is_shut() || std::thread::panicking();
         self.end(if interrupted { Ending::Interrupted } else { Ending::Complete });
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::data::line::Line;
+use crate::data::buffer::TrackBuffer;
 
 /// The intervals at which the readers are polled: while one of them reads from the store, and while the track is busy.
 const LOOK_INTERVALS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(50));
@@ -31,7 +31,7 @@ enum Requester {
 /// The read requests for a store. Call [`Store::wanted`] and [`Store::give`] in turn.
 #[derive(Debug)]
 pub struct Store {
-    line: Arc<Line>,
+    buffer: Arc<TrackBuffer>,
     asks: mpsc::Receiver<Ask>,
     /// The pending requests, served round-robin: each reader and each fetch gets a turn before any gets a second.
     round: VecDeque<(u64, Requester)>,
@@ -39,18 +39,18 @@ pub struct Store {
 
 impl Store {
     /// Replaces the former store of `line`.
-    pub(crate) fn attach(line: Arc<Line>) -> Self {
+    pub(crate) fn attach(buffer: Arc<TrackBuffer>) -> Self {
         let (sender, asks) = mpsc::channel(64);
-        line.set_store(sender);
-        Self { line, asks, round: VecDeque::new() }
+        buffer.set_store(sender);
+        Self { buffer, asks, round: VecDeque::new() }
     }
 
     /// The id from which the store is to read next; `None` if another store has replaced this one.
     pub async fn wanted(&mut self) -> Option<u64> {
         while self.round.is_empty() {
-            let (data, opened) = (self.line.data.count(), self.line.opened.count());
+            let (data, opened) = (self.buffer.data.count(), self.buffer.opened.count());
             let (borrowers, is_behind) = {
-                let track = self.line.lock();
+                let track = self.buffer.lock();
                 (track.borrowers(), track.has_reader_behind())
             };
             self.round.extend(borrowers.into_iter().map(|(reader, id)| (id, Requester::Reader(reader))));
@@ -58,14 +58,14 @@ impl Store {
                 self.round.push_back((id, Requester::Fetch(reply)));
             }
             let is_busy = async {
-                self.line.data.changed_since(data).await;
+                self.buffer.data.changed_since(data).await;
                 sleep(LOOK_INTERVALS.1).await;
             };
             if self.round.is_empty() {
                 tokio::select! {
                     ask = self.asks.recv() => self.round.push_back(ask.map(|(id, reply)| (id, Requester::Fetch(reply)))?),
                     () = sleep(LOOK_INTERVALS.0), if is_behind => {}
-                    () = self.line.opened.changed_since(opened) => {}
+                    () = self.buffer.opened.changed_since(opened) => {}
                     () = is_busy => {}
                 }
             }
@@ -79,12 +79,12 @@ impl Store {
         let now = Instant::now();
         let objects = StoredObjects::new(now, first, objects);
         match borrower {
-            Requester::Reader(reader) => self.line.lock().take_stored(wanted, &objects, Some(reader)),
+            Requester::Reader(reader) => self.buffer.lock().take_stored(wanted, &objects, Some(reader)),
             Requester::Fetch(reply) => {
-                self.line.lock().take_stored(wanted, &objects, None);
+                self.buffer.lock().take_stored(wanted, &objects, None);
                 let _ = reply.send(objects);
             }
         }
-        self.line.announce(now);
+        self.buffer.announce(now);
     }
 }

@@ -16,7 +16,7 @@ use futures::{Stream, stream};
 use tokio::{runtime::Handle, time::sleep_until};
 
 use super::{
-    data::line::{Line, SharedTrack},
+    data::buffer::{SharedTrack, TrackBuffer},
     delivery::ledger::{Account, Ledger, Written},
     taken::Taken,
     types::{End, Item},
@@ -77,9 +77,9 @@ pub struct Subscriber {
     runtime: Handle,
     /// The deadline for a paused source to come back.
     pause_deadline: Option<tokio::time::Instant>,
-    current: Option<(Arc<Line>, ReaderId)>,
+    current: Option<(Arc<TrackBuffer>, ReaderId)>,
     assembler: Assembler,
-    /// Objects prefetched from the ring of the current line.
+    /// Objects prefetched from the ring of the current buffer.
     ahead: VecDeque<Taken<Item>>,
     /// The id of the last object returned. It counts as consumed when the next item is requested.
     last_returned: Option<u64>,
@@ -135,8 +135,8 @@ impl Subscriber {
 
     /// The line that this subscriber reads.
     #[cfg(test)]
-    pub(crate) fn line(&self) -> Option<Arc<Line>> {
-        self.place.shared.line()
+    pub(crate) fn buffer(&self) -> Option<Arc<TrackBuffer>> {
+        self.place.shared.buffer()
     }
 
     /// The number of publications that this subscriber left for a newer one before their end arrived. The subscriber
@@ -147,7 +147,7 @@ impl Subscriber {
 
     /// Resumes an ended subscription, to wait for the next publication.
     pub fn await_next(&mut self) {
-        self.leave_line();
+        self.leave_buffer();
         self.account.resume();
         self.has_objects = false;
         self.ended = None;
@@ -177,7 +177,7 @@ impl Subscriber {
 
     /// The epoch of the current publication.
     pub fn epoch(&self) -> Option<u64> {
-        self.current.as_ref().map(|(line, _)| line.epoch)
+        self.current.as_ref().map(|(buffer, _)| buffer.epoch)
     }
 
     /// Whether the current publication has lost its publisher. [`Item::OriginLost`] says so only after the stored objects.
@@ -187,7 +187,7 @@ impl Subscriber {
 
     /// Whether the current publication is reliable.
     pub fn is_reliable(&self) -> bool {
-        self.current.as_ref().is_some_and(|(line, _)| line.lock().mode() == Mode::Reliable)
+        self.current.as_ref().is_some_and(|(buffer, _)| buffer.lock().mode() == Mode::Reliable)
     }
 
     /// How far the subscriber may fall behind the current publication before it skips; `None` if it never does.
@@ -197,7 +197,7 @@ impl Subscriber {
 
     /// Whether the current publication has start points for late readers.
     pub fn has_start_points(&self) -> bool {
-        self.current.as_ref().is_some_and(|(line, _)| !line.lock().marks().is_empty())
+        self.current.as_ref().is_some_and(|(buffer, _)| !buffer.lock().marks().is_empty())
     }
 
     /// All items up to [`Item::End`], as a stream.
@@ -231,17 +231,17 @@ impl Subscriber {
                 return Taken::Other(Item::End(end));
             }
             let changed = self.place.shared.changed.count();
-            let data = self.current.as_ref().map(|(line, _)| line.data.count());
+            let data = self.current.as_ref().map(|(buffer, _)| buffer.data.count());
             if let Some(item) = self.step() {
                 return item;
             }
             match (&self.current, data) {
-                (Some((line, _)), Some(data)) => tokio::select! {
-                    () = line.data.changed_since(data) => {}
+                (Some((buffer, _)), Some(data)) => tokio::select! {
+                    () = buffer.data.changed_since(data) => {}
                     () = self.place.shared.changed.changed_since(changed) => {}
                     () = self.pause_timeout() => {}
                 },
-                // `step` has just opened the line: loop again to read its notifier's count before waiting.
+                // `step` has just opened the buffer: loop again to read its notifier's count before waiting.
                 (Some(_), None) => {}
                 (None, _) => self.place.shared.changed.changed_since(changed).await,
             }
@@ -267,8 +267,8 @@ impl Subscriber {
         // If nothing is prefetched, the next read of the ring sends the acknowledgement.
         if !self.ahead.is_empty() && self.last_ack.elapsed() > ACK_AFTER {
             self.last_ack = Instant::now();
-            if let (Some((line, reader)), Some(id)) = (&self.current, self.consumed.take()) {
-                line.acking(|track| track.ack(self.last_ack, *reader, id));
+            if let (Some((buffer, reader)), Some(id)) = (&self.current, self.consumed.take()) {
+                buffer.acking(|track| track.ack(self.last_ack, *reader, id));
             }
         }
     }
@@ -284,11 +284,11 @@ impl Subscriber {
             Taken::Other(Item::Gap { from, to }) => {
                 self.account.pass(*from, *to);
                 // A passive subscriber of a reliable track skips by its own choice, so the node has lost nothing.
-                if let Some((line, _)) = &self.current
+                if let Some((buffer, _)) = &self.current
                     && !(self.is_passive && self.is_reliable())
                 {
                     // The id that marks an interruption is not an object.
-                    self.place.shared.note_gap(line.epoch, *from, *to - u64::from(self.is_interrupted_at(*to)));
+                    self.place.shared.note_gap(buffer.epoch, *from, *to - u64::from(self.is_interrupted_at(*to)));
                 }
                 Some(to - 1)
             }
@@ -300,7 +300,7 @@ impl Subscriber {
     /// The next item, if one is available without waiting.
     fn step(&mut self) -> Option<Taken<Item>> {
         if self.current.is_none()
-            && let Some(item) = self.next_line()
+            && let Some(item) = self.next_buffer()
         {
             return Some(Taken::Other(item));
         }
@@ -309,11 +309,11 @@ impl Subscriber {
             Some(Read::CutOff) => Some(self.end(End::TooSlow)),
             Some(Read::Frame(_)) => None,
             // A newer epoch has begun, and the current one has nothing more to read.
-            Some(Read::Wait | Read::Ended) if !self.is_last_line() => {
+            Some(Read::Wait | Read::Ended) if !self.is_last_buffer() => {
                 if let Some(end) = self.end_before_next() {
                     return Some(Taken::Other(self.end(end)));
                 }
-                self.leave_line();
+                self.leave_buffer();
                 return self.step();
             }
             Some(Read::Ended) if self.is_interrupted() && self.is_reliable() && !self.is_passive => {
@@ -331,10 +331,10 @@ impl Subscriber {
 
     /// How the subscription ends if the next publication does not continue the current one, which has nothing more to read.
     fn end_before_next(&self) -> Option<End> {
-        let (line, _) = self.current.as_ref().filter(|_| self.has_objects && !self.is_passive)?;
+        let (buffer, _) = self.current.as_ref().filter(|_| self.has_objects && !self.is_passive)?;
         let next = Arc::clone(self.place.shared.lock().epochs.newer(self.place.id)?);
         let is_next_live = next.lock().mode() == Mode::Live;
-        let track = line.lock();
+        let track = buffer.lock();
         let is_live = track.mode() == Mode::Live;
         if is_live && is_next_live {
             return None;
@@ -348,10 +348,10 @@ impl Subscriber {
 
     /// Acknowledges the consumed objects and prefetches more. If nothing was prefetched, returns the reason.
     fn read(&mut self) -> Option<Read> {
-        let Some((line, reader)) = &self.current else {
+        let Some((buffer, reader)) = &self.current else {
             return Some(Read::Wait);
         };
-        let stopped = line.acking(|track| {
+        let stopped = buffer.acking(|track| {
             if let Some(id) = self.consumed.take() {
                 track.ack(Instant::now(), *reader, id);
             }
@@ -377,7 +377,7 @@ impl Subscriber {
     }
 
     fn end(&mut self, end: End) -> Item {
-        let last = self.current.as_ref().filter(|_| end == End::Complete).and_then(|(line, _)| line.lock().end());
+        let last = self.current.as_ref().filter(|_| end == End::Complete).and_then(|(buffer, _)| buffer.lock().end());
         if let Some(last) = last {
             self.account.pass(last, last);
         }
@@ -388,22 +388,22 @@ impl Subscriber {
 
     /// Whether a publication is being read whose end has not arrived.
     pub fn lacks_end(&self) -> bool {
-        self.current.as_ref().is_some_and(|(line, _)| line.lock().end().is_none())
+        self.current.as_ref().is_some_and(|(buffer, _)| buffer.lock().end().is_none())
     }
 
     /// Whether the current publication was interrupted, so that another may continue the track.
     pub fn is_interrupted(&self) -> bool {
-        self.current.as_ref().is_some_and(|(line, _)| line.lock().is_interrupted())
+        self.current.as_ref().is_some_and(|(buffer, _)| buffer.lock().is_interrupted())
     }
 
     /// Whether a gap that ends at `to` includes the object that stands for an interruption.
     pub fn is_interrupted_at(&self, to: u64) -> bool {
-        self.is_interrupted() && self.current.as_ref().is_some_and(|(line, _)| line.lock().end() == Some(to))
+        self.is_interrupted() && self.current.as_ref().is_some_and(|(buffer, _)| buffer.lock().end() == Some(to))
     }
 
     /// Whether the current publication's source has paused and may come back.
     pub fn is_paused(&self) -> bool {
-        self.current.as_ref().is_some_and(|(line, _)| line.lock().is_paused())
+        self.current.as_ref().is_some_and(|(buffer, _)| buffer.lock().is_paused())
     }
 
     /// Whether to wait for the source after the current publication was read to its end.
@@ -412,11 +412,11 @@ impl Subscriber {
         self.is_paused() && now < *self.pause_deadline.get_or_insert(now + PAUSED_TIMEOUT)
     }
 
-    fn is_last_line(&self) -> bool {
+    fn is_last_buffer(&self) -> bool {
         !self.place.shared.lock().epochs.has_newer(self.place.id)
     }
 
-    fn leave_line(&mut self) {
+    fn leave_buffer(&mut self) {
         self.pause_deadline = None;
         if self.current.take().is_some() {
             self.account.close();
@@ -425,16 +425,16 @@ impl Subscriber {
     }
 
     /// Starts reading the next epoch, if there is one. Returns an item that announces the epoch, except for the first epoch.
-    fn next_line(&mut self) -> Option<Item> {
-        let (line, reader) = self.place.shared.lock().epochs.current(self.place.id).cloned()?;
+    fn next_buffer(&mut self) -> Option<Item> {
+        let (buffer, reader) = self.place.shared.lock().epochs.current(self.place.id).cloned()?;
         // Report that the origin is back, so that a later loss is reported again.
         if std::mem::take(&mut self.reported_lost) {
             return Some(Item::OriginLost(false));
         }
         let first = !std::mem::replace(&mut self.started, true);
-        let epoch = line.epoch;
+        let epoch = buffer.epoch;
         self.account.begin(epoch);
-        self.current = Some((line, reader));
+        self.current = Some((buffer, reader));
         (!first).then_some(Item::Epoch { epoch })
     }
 
@@ -474,12 +474,12 @@ mod tests {
     async fn an_object_of_many_chunks_is_handed_out_without_another_ring_of_the_bell() {
         let shared = Arc::new(SharedTrack::new(TrackName::new("take").expect("valid")));
         let place = shared.join(Instant::now(), Start::Oldest, None);
-        let line = Arc::new(Line::new(1, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
-        shared.begin(Instant::now(), &line);
+        let buffer = Arc::new(TrackBuffer::new(1, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
+        shared.begin(Instant::now(), &buffer);
         for length in [1, 1 << 20, 2] {
-            line.lock().publish(Instant::now(), &vec![7; length]);
+            buffer.lock().publish(Instant::now(), &vec![7; length]);
         }
-        line.lock().finish();
+        buffer.lock().finish();
         let (mut subscriber, mut lengths) = (Subscriber::new(shared, place, &Arc::default()), Vec::new());
         let taking = async {
             while let Item::Object { payload, .. } = subscriber.next().await {

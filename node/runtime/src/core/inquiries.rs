@@ -73,8 +73,8 @@ impl Core {
                     let Some(epoch) = subject.epoch else { continue };
                     let own = self.published(&subject.track);
                     let age = |at: Instant| (index, age_ms(now, at));
-                    statement.rival_of.extend(own.filter(|line| line.epoch >= epoch).map(|_| index));
-                    let ended = own.and_then(|line| line.ended.get().copied());
+                    statement.rival_of.extend(own.filter(|buffer| buffer.epoch >= epoch).map(|_| index));
+                    let ended = own.and_then(|buffer| buffer.ended.get().copied());
                     statement.rival_ended_ms.extend(ended.or_else(|| self.yielded.end_of(&subject.track)).map(age));
                     statement.diverted_ms.extend(self.ledger.last_diverted(now, subject).map(age));
                 }

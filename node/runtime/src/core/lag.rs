@@ -81,7 +81,7 @@ impl Core {
     /// Starts the inquiry of the next publication that is due for one.
     pub(super) fn ask_for_due_lag(&mut self, now: Instant) {
         let Some(track) = self.lag.poll_due(now) else { return };
-        let Some(epoch) = self.published(&track).map(|line| line.epoch) else { return };
+        let Some(epoch) = self.published(&track).map(|buffer| buffer.epoch) else { return };
         // In a large mesh, only a census shows who is whose parent.
         self.mesh.take_census(now, &Query::Track(track.clone()));
         self.ask_for_lag(now, (track, epoch), None);

@@ -139,15 +139,17 @@ impl Core {
 
     /// Whether the last publication that has reached this node has ended or paused gracefully.
     fn has_ended_here(&self, track: &Track) -> bool {
-        let Some(line) = TrackName::new(&track.track).ok().and_then(|name| self.line_of(&name)) else { return false };
-        let state = line.lock();
+        let Some(buffer) = TrackName::new(&track.track).ok().and_then(|name| self.buffer_of(&name)) else {
+            return false;
+        };
+        let state = buffer.lock();
         state.is_resting() || state.end().is_some() && !state.is_interrupted()
     }
 
     /// Whether the publication `epoch` stopped without an end marker: its publisher was interrupted, or its node is gone.
     pub(super) fn is_publisher_gone(&self, track: &TrackName, epoch: u64) -> bool {
         let is_interrupted =
-            self.line_of(track).is_some_and(|line| line.epoch == epoch && line.lock().is_interrupted());
+            self.buffer_of(track).is_some_and(|buffer| buffer.epoch == epoch && buffer.lock().is_interrupted());
         // The subscribers learn of a new origin only at the next tick.
         is_interrupted || self.is_origin_lost(track) && !inspect::has_origin(&self.mesh, track)
     }

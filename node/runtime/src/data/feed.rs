@@ -25,8 +25,8 @@ use tokio::{
 
 use super::{
     DataError, LEAVE_TIMEOUT,
+    buffer::TrackBuffer,
     feeder::{Feeder, Fill, Sent},
-    line::Line,
 };
 
 /// A rate-limited child gets this many batches per second, so that each batch fits in the queue of a slow link.
@@ -34,7 +34,7 @@ const PACED_BATCHES_PER_S: u64 = 40;
 /// The minimum size of such a batch: one packet. It also bounds the wait if a row claims an absurdly slow link.
 const PACED_BYTES_MIN: u64 = 1_400;
 
-/// A child to be fed, registered as a reader of the line.
+/// A child to be fed, registered as a reader of the buffer.
 pub(crate) struct Child {
     feed: Feed,
     reader: Reader,
@@ -42,17 +42,17 @@ pub(crate) struct Child {
 
 impl Child {
     /// Registers a child as a reader until the result is dropped.
-    pub(crate) fn new(line: Arc<Line>, owner: Option<Owner>, opening: &Opening) -> Self {
+    pub(crate) fn new(buffer: Arc<TrackBuffer>, owner: Option<Owner>, opening: &Opening) -> Self {
         let feed = {
-            let mut track = line.lock();
+            let mut track = buffer.lock();
             let feed = Feed::answer(Instant::now(), &mut track, opening);
             if let Some(owner) = owner {
                 track.set_owner(feed.reader(), owner);
             }
             feed
         };
-        line.opened.notify();
-        let reader = Reader { line, name: feed.reader(), hold: true };
+        buffer.opened.notify();
+        let reader = Reader { buffer, name: feed.reader(), hold: true };
         Self { feed, reader }
     }
 
@@ -72,15 +72,15 @@ pub(crate) async fn feed(
     remote: bool,
 ) -> DataError {
     let Child { feed, mut reader } = child;
-    let line = Arc::clone(&reader.line);
+    let buffer = Arc::clone(&reader.buffer);
     let (from_child, to_child) = stream.split();
     // A child on this machine does not use the uplink, so it need not yield to live tracks.
-    let live = line.lock().mode() == Mode::Live;
+    let live = buffer.lock().mode() == Mode::Live;
     let yields = (!live && remote).then(|| pace.clone());
     let feeder = Arc::new(Feeder::new(feed, to_child, Arc::clone(&sent), live.then_some(pace), remote));
-    let _offered = line.offer_to(feeder.clone());
-    let writing = write_frames(&line, &feeder, &sent, yields);
-    let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, &feeder));
+    let _offered = buffer.offer_to(feeder.clone());
+    let writing = write_frames(&buffer, &feeder, &sent, yields);
+    let mut reading = pin!(read_acks(&buffer, reader.name, from_child, &activity, &feeder));
     let error = tokio::select! {
         Err(error) = &mut reading => error,
         // A leaving child drops the stream, so a write may fail before its `Leave` frame has been read.
@@ -97,10 +97,10 @@ pub(crate) async fn feed(
     error
 }
 
-/// A guard that removes a child's reader from the line on drop. If the child may continue from another parent, its claim
+/// A guard that removes a child's reader from the buffer on drop. If the child may continue from another parent, its claim
 /// is kept for a while.
 struct Reader {
-    line: Arc<Line>,
+    buffer: Arc<TrackBuffer>,
     name: ReaderId,
     /// Whether the child's claim is kept for a while after the drop.
     hold: bool,
@@ -108,13 +108,13 @@ struct Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.line.acking(|track| track.close_reader(Instant::now(), self.name, self.hold));
+        self.buffer.acking(|track| track.close_reader(Instant::now(), self.name, self.hold));
     }
 }
 
 /// Writes frames to the child. If `yields` holds a rate limiter, live tracks get priority over this track.
 async fn write_frames(
-    line: &Line,
+    buffer: &TrackBuffer,
     feeder: &Feeder<impl AsyncWrite + Unpin>,
     sent: &Sent,
     yields: Option<SharedPace>,
@@ -131,7 +131,7 @@ async fn write_frames(
             (None, Some(rate)) => (rate / PACED_BATCHES_PER_S).clamp(PACED_BYTES_MIN, BATCH_BYTES as u64) as usize,
             (None, None) => BATCH_BYTES,
         };
-        match feeder.fill(line, budget_bytes) {
+        match feeder.fill(buffer, budget_bytes) {
             Fill::Some(bytes) => {
                 if let Some(pace) = &yields {
                     feeder.note_yielding();
@@ -152,14 +152,14 @@ async fn write_frames(
 }
 
 async fn read_acks(
-    line: &Line,
+    buffer: &TrackBuffer,
     reader: ReaderId,
     mut stream: impl AsyncRead + Unpin,
     activity: &Activity,
     feeder: &Feeder<impl AsyncWrite + Unpin>,
 ) -> Result<(), DataError> {
     let mut decoder = Decoder::default();
-    let mut buffer = BytesMut::new();
+    let mut received = BytesMut::new();
     let mut chunk = [0; 1024];
     loop {
         let length = stream.read(&mut chunk).await?;
@@ -167,12 +167,12 @@ async fn read_acks(
             return Err(DataError::Closed);
         }
         activity.note();
-        buffer.extend_from_slice(&chunk[..length]);
-        while let Some(frame) = decoder.decode(&mut buffer)? {
+        received.extend_from_slice(&chunk[..length]);
+        while let Some(frame) = decoder.decode(&mut received)? {
             if frame == Frame::Leave {
                 return Err(DataError::Left);
             }
-            let was_held = line.acking(|track| {
+            let was_held = buffer.acking(|track| {
                 let was_held = track.waits_for_ack(reader);
                 feed::take_ack(Instant::now(), track, reader, &frame).map(|()| was_held)
             })?;

@@ -31,8 +31,8 @@ use banyan_system::{
 use futures::AsyncWrite;
 
 use super::{
+    buffer::{Offer, TrackBuffer},
     event_count::EventCount,
-    line::{Line, Offer},
 };
 
 /// The result of [`Feeder::fill`].
@@ -167,14 +167,14 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         lock(&self.sending)
     }
 
-    /// Takes the next batch from the line, unless the previous one is still unsent.
-    pub(crate) fn fill(&self, line: &Line, budget_bytes: usize) -> Fill {
+    /// Takes the next batch from the buffer, unless the previous one is still unsent.
+    pub(crate) fn fill(&self, buffer: &TrackBuffer, budget_bytes: usize) -> Fill {
         let mut sending = self.lock();
         if !sending.is_idle() {
             return Fill::Some(0);
         }
         let budget_bytes = budget_bytes.min(sending.allowance.bytes());
-        match sending.fill(Instant::now(), line, budget_bytes) {
+        match sending.fill(Instant::now(), buffer, budget_bytes) {
             (bytes @ 1.., _) => Fill::Some(bytes),
             (0, filled) if filled.cut_off => Fill::CutOff,
             (0, _) => Fill::None,
@@ -201,7 +201,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 }
 
 impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
-    fn offer(&self, now: Instant, line: &Line) {
+    fn offer(&self, now: Instant, buffer: &TrackBuffer) {
         let done = self.sending.try_lock().is_ok_and(|mut sending| {
             if !sending.is_idle()
                 || sending.filled_bytes == 0
@@ -211,7 +211,7 @@ impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
                 return false;
             }
             let budget_bytes = DIRECT_WRITE_BYTES.min(sending.allowance.bytes());
-            let (bytes, filled) = sending.fill(now, line, budget_bytes);
+            let (bytes, filled) = sending.fill(now, buffer, budget_bytes);
             // If the write would block, the child's task sends the rest.
             let mut cx = Context::from_waker(Waker::noop());
             loop {
@@ -234,13 +234,13 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
     }
 
     /// Builds the next batch from `line`. Returns its size in bytes, and the feed's result.
-    fn fill(&mut self, now: Instant, line: &Line, budget_bytes: usize) -> (usize, Filled) {
+    fn fill(&mut self, now: Instant, buffer: &TrackBuffer, budget_bytes: usize) -> (usize, Filled) {
         let Self { feed, batch, parts, pieces, sent, .. } = self;
         if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
         let budget_bytes = feed.batch_bytes(budget_bytes);
-        let mut track = line.lock();
+        let mut track = buffer.lock();
         let piece_bytes = if self.is_remote { track.piece_bytes() } else { None };
         let mut piece_begins = 0;
         let filled = feed.fill(&mut track, budget_bytes, |frame| {
@@ -251,7 +251,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
             }
             sent.count(&frame);
             #[cfg(test)]
-            let frame = super::tampering_tests::change(line, frame);
+            let frame = super::tampering_tests::change(buffer, frame);
             match &frame {
                 Frame::Chunk(chunk) => batch.push(&chunk.wire),
                 frame => batch.encode(|out| frame.encode(out)),
@@ -259,11 +259,11 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         });
         drop(track);
         if filled.acked {
-            line.acks.notify();
+            buffer.acks.notify();
         }
         let bytes = batch.len();
         // For the estimate of the uplink, waiting for an acknowledgement counts as being blocked, like a full socket.
-        if bytes == 0 && line.lock().waits_for_ack(feed.reader()) {
+        if bytes == 0 && buffer.lock().waits_for_ack(feed.reader()) {
             sent.blocked.start(now);
         }
         self.behind_since.take_if(|_| bytes == 0);

@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
-use super::{DataError, frames::Frames, line::Line, write_flushed, write_opening};
+use super::{DataError, buffer::TrackBuffer, frames::Frames, write_flushed, write_opening};
 
 /// How long a fetch waits for the holder's next frame, and how long a holder waits for the requester to close the stream.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(crate) async fn fetch(
 
 /// Answers a fetch from `line`. If `yields` holds a rate limiter, live tracks get priority.
 pub(crate) async fn serve_fetch(
-    line: &Line,
+    buffer: &TrackBuffer,
     opening: &Opening,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     yields: Option<SharedPace>,
@@ -47,13 +47,13 @@ pub(crate) async fn serve_fetch(
     let mut has_more = true;
     while has_more {
         bytes.clear();
-        let wanted = lending.wants_from_store(&line.lock());
+        let wanted = lending.wants_from_store(&buffer.lock());
         has_more = match wanted {
             Some(id) => {
-                let objects = line.read_store(id).await.ok_or(DataError::Closed)?;
-                lending.fill_from_store(&line.lock(), objects, |frame| frame.encode(&mut bytes))
+                let objects = buffer.read_store(id).await.ok_or(DataError::Closed)?;
+                lending.fill_from_store(&buffer.lock(), objects, |frame| frame.encode(&mut bytes))
             }
-            None => lending.fill(&mut line.lock(), WRITE_BYTES, |frame| frame.encode(&mut bytes)),
+            None => lending.fill(&mut buffer.lock(), WRITE_BYTES, |frame| frame.encode(&mut bytes)),
         };
         for part in bytes.chunks(2 * WRITE_BYTES) {
             if let Some(pace) = &yields {

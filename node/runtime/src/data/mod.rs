@@ -3,12 +3,12 @@
 //! The child opens the stream and sends the *opening*: a message with the track, its ticket and the start position. The
 //! parent responds with frames (see [`banyan_proto::relay::frame`]), which the child acknowledges.
 
+pub(super) mod buffer;
 pub(super) mod event_count;
 pub(super) mod feed;
 pub(super) mod feeder;
 pub(super) mod fetch;
 pub(super) mod frames;
-pub(super) mod line;
 pub(super) mod pull;
 pub(super) mod sealer;
 

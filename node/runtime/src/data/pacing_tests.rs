@@ -9,9 +9,9 @@ use tokio::io::AsyncReadExt;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
+    buffer::TrackBuffer,
     feed::{Child, feed},
     feeder::Sent,
-    line::Line,
 };
 
 const EPOCH: u64 = 9;
@@ -19,12 +19,12 @@ const BYTES: usize = 200_000;
 
 /// The seconds in which a child with this `limit` gets a backlog of [`BYTES`].
 async fn fed(limit: Option<u64>) -> f64 {
-    let line = Arc::new(Line::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Live)));
+    let buffer = Arc::new(TrackBuffer::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Live)));
     let track = TrackName::new("feed").expect("valid");
     let opening = Opening { track, ticket: Some(1), epoch: EPOCH, from: OpeningFrom::Oldest, header: 0 };
-    let child = Child::new(Arc::clone(&line), None, &opening);
+    let child = Child::new(Arc::clone(&buffer), None, &opening);
     for _ in 0..BYTES / 1_000 {
-        line.lock().publish(Instant::now(), &[0; 1_000]);
+        buffer.lock().publish(Instant::now(), &[0; 1_000]);
     }
     let sent = Arc::<Sent>::default();
     sent.limit(limit);

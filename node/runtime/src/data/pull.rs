@@ -29,8 +29,8 @@ use tokio::{
 
 use super::{
     DataError, LEAVE_TIMEOUT, OPENING_TIMEOUT,
+    buffer::{SharedTrack, TrackBuffer},
     frames::Frames,
-    line::{Line, SharedTrack},
     write_flushed, write_opening,
 };
 
@@ -100,19 +100,19 @@ async fn try_pull(
     if begin.mode != wanted.terms.mode {
         return Err(DataError::OtherTerms);
     }
-    let line = shared.line_of(Instant::now(), epoch, begin.late(), || {
+    let buffer = shared.buffer_of(Instant::now(), epoch, begin.late(), || {
         let mut track = begin.track(config, integrity);
         track.set_framing(wanted.terms.framing);
         track
     });
-    let line = line.ok_or(DataError::OtherEpoch)?;
-    line.lock().wake();
+    let buffer = buffer.ok_or(DataError::OtherEpoch)?;
+    buffer.lock().wake();
     events.opened(begin).await;
     let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
     let signals = Signals::default();
     tokio::select! {
-        result = read_frames(&line, pull, wanted, frames, events, &signals) => result,
-        result = write_acks(&line, to_parent, leave, &config, &signals) => result,
+        result = read_frames(&buffer, pull, wanted, frames, events, &signals) => result,
+        result = write_acks(&buffer, to_parent, leave, &config, &signals) => result,
     }
 }
 
@@ -126,14 +126,14 @@ struct Signals {
 }
 
 async fn read_frames<S: AsyncRead + Unpin>(
-    line: &Line,
+    buffer: &TrackBuffer,
     pull: Pull,
     wanted: &Wanted,
     mut frames: Frames<S>,
     mut events: impl PullEvents,
     signals: &Signals,
 ) -> Result<Infallible, DataError> {
-    let mut source = Source { line, pull, unacked_bytes: 0 };
+    let mut source = Source { buffer, pull, unacked_bytes: 0 };
     loop {
         let first = if source.pull.waits_for_seal() {
             let patience = SEAL_TIMEOUT + notice_delay(wanted.depth);
@@ -150,7 +150,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
             }
             next = apply_frames(&mut source, wanted, frame, &mut frames, &mut events);
         }
-        line.announce(Instant::now());
+        buffer.announce(Instant::now());
         if source.unacked_bytes >= LIVE_ACK_BYTES && wanted.terms.mode == Mode::Live {
             source.unacked_bytes = 0;
             signals.received.notify_one();
@@ -162,7 +162,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
 /// A guard that withdraws a stream's unsealed objects when the stream ends. Otherwise the children would wait for the
 /// seals of those objects, and blame this node for withholding them.
 struct Source<'a> {
-    line: &'a Line,
+    buffer: &'a TrackBuffer,
     pull: Pull,
     /// The bytes received since `write_acks` was last notified.
     unacked_bytes: usize,
@@ -171,8 +171,8 @@ struct Source<'a> {
 impl Drop for Source<'_> {
     fn drop(&mut self) {
         if self.pull.waits_for_seal() {
-            self.line.acking(Track::drop_tail);
-            self.line.announce(Instant::now());
+            self.buffer.acking(Track::drop_tail);
+            self.buffer.announce(Instant::now());
         }
     }
 }
@@ -181,7 +181,7 @@ impl Drop for Source<'_> {
 /// frame, because a seal is verified without the lock and the caller must check a gap. The caller notifies the children
 /// only afterwards, so that objects are forwarded together with their seal.
 fn apply_frames<S: AsyncRead + Unpin>(
-    Source { line, pull, unacked_bytes }: &mut Source<'_>,
+    Source { buffer, pull, unacked_bytes }: &mut Source<'_>,
     wanted: &Wanted,
     first: Frame,
     frames: &mut Frames<S>,
@@ -192,7 +192,7 @@ fn apply_frames<S: AsyncRead + Unpin>(
     }
     // Appending can advance the acknowledged position: a node with no children and no subscribers consumes objects on
     // arrival.
-    line.acking(|track| {
+    buffer.acking(|track| {
         let (now, mut next) = (Instant::now(), Some(first));
         let mut gap = None;
         while let Some(frame) = next {
@@ -220,7 +220,7 @@ fn apply_frames<S: AsyncRead + Unpin>(
 
 /// Sends the parent this subtree's acknowledgements, and finally the `Leave` frame.
 async fn write_acks(
-    line: &Line,
+    buffer: &TrackBuffer,
     mut stream: impl AsyncWrite + Unpin,
     mut leave: oneshot::Receiver<Option<u64>>,
     config: &TrackConfig,
@@ -234,9 +234,9 @@ async fn write_acks(
     // On a live track: the earliest time of the next acknowledgement, and whether one is pending.
     let (mut live_ack_at, mut has_received) = (Instant::now(), false);
     loop {
-        let seen = line.acks.count();
+        let seen = buffer.acks.count();
         let (step, settled) = {
-            let track = line.lock();
+            let track = buffer.lock();
             let settled = leaving.is_some_and(|(until, _)| track.has_consumed(until));
             (acks.poll(Instant::now(), &track), settled)
         };
@@ -259,17 +259,17 @@ async fn write_acks(
         }
         let wake = due.into_iter().chain(over).min();
         tokio::select! {
-            () = line.acks.changed_since(seen) => {}
+            () = buffer.acks.changed_since(seen) => {}
             () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => {}
             () = signals.received.notified(), if !has_received => has_received = true,
             () = sleep_until(live_ack_at.into()), if has_received => {
                 (live_ack_at, has_received) = (Instant::now() + LIVE_ACK_INTERVAL, false);
-                let next = line.lock().ring().next().id;
+                let next = buffer.lock().ring().next().id;
                 Frame::Ack(next).encode(&mut bytes);
                 write_flushed(&mut stream, &bytes.split()).await?;
             }
             until = &mut leave, if leaving.is_none() => {
-                let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| line.lock().newest());
+                let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| buffer.lock().newest());
                 progress_at = Instant::now();
                 leaving = Some((until, progress_at + LEAVING_MAX));
                 signals.is_leaving.store(true, Ordering::Relaxed);

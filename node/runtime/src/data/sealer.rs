@@ -10,11 +10,11 @@ use banyan_gossip::Keys;
 use banyan_proto::relay::seal::{Pace, Scope};
 use tokio::time::sleep_until;
 
-use super::{event_count::EventCount, line::Line};
+use super::{buffer::TrackBuffer, event_count::EventCount};
 
 /// Signs the objects of one publication, one seal for each group of objects.
 pub(crate) struct Sealer {
-    line: Arc<Line>,
+    buffer: Arc<TrackBuffer>,
     scope: Scope,
     keys: Arc<dyn Keys>,
     /// The schedule of seals. Its lock keeps groups from being sealed concurrently.
@@ -33,9 +33,9 @@ impl std::fmt::Debug for Sealer {
 
 impl Sealer {
     /// Seals a publication until [`Sealer::close`].
-    pub(crate) fn start(line: Arc<Line>, scope: Scope, keys: Arc<dyn Keys>) -> Arc<Self> {
+    pub(crate) fn start(buffer: Arc<TrackBuffer>, scope: Scope, keys: Arc<dyn Keys>) -> Arc<Self> {
         let (pace, closed, published) = Default::default();
-        let sealer = Arc::new(Self { line, scope, keys, pace, closed, published });
+        let sealer = Arc::new(Self { buffer, scope, keys, pace, closed, published });
         banyan_system::spawn(run(Arc::clone(&sealer)));
         sealer
     }
@@ -62,7 +62,7 @@ impl Sealer {
             Err(TryLockError::WouldBlock) => return Some(now),
         };
         loop {
-            let track = self.line.lock();
+            let track = self.buffer.lock();
             let tail = track.ring().tail_bytes();
             if tail == 0 {
                 return None;
@@ -76,13 +76,13 @@ impl Sealer {
             let seal = self.scope.seal(&*self.keys, &group);
             pace.sealed(now);
             // The seal always follows the previous one, since only this sealer seals the track.
-            self.line.acking(|track| track.seal(now, seal, &group.chunks)).ok()?;
+            self.buffer.acking(|track| track.seal(now, seal, &group.chunks)).ok()?;
         }
     }
 
     /// Seals the end, after all objects. A track that another origin has taken over has no end.
     fn seal_end(&self, now: Instant, interrupted: bool) {
-        let mut track = self.line.lock();
+        let mut track = self.buffer.lock();
         if interrupted && track.end().is_none() {
             track.interrupt(now);
         }
@@ -90,7 +90,7 @@ impl Sealer {
         drop(track);
         if end.is_some() {
             let seal = self.scope.seal_end(&*self.keys, at);
-            let _ = self.line.acking(|track| track.seal(now, seal, &[]));
+            let _ = self.buffer.acking(|track| track.seal(now, seal, &[]));
         }
     }
 }
@@ -105,8 +105,8 @@ async fn run(sealer: Arc<Sealer>) {
         if let (None, Some(interrupted)) = (due, closed) {
             sealer.seal_end(Instant::now(), interrupted);
         }
-        sealer.line.announce(Instant::now());
-        sealer.line.acks.notify();
+        sealer.buffer.announce(Instant::now());
+        sealer.buffer.acks.notify();
         match due {
             Some(due) => sleep_until(due.into()).await,
             None if closed.is_some() => return,
@@ -125,7 +125,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::data::line::Offer;
+    use crate::data::buffer::Offer;
 
     /// A publisher on another thread. It ends the track while the sealer's task signs or notifies a child.
     #[derive(Debug, Default)]
@@ -152,7 +152,7 @@ mod tests {
             } else if let Some(sealer) = std::mem::take(&mut state.sealer).upgrade() {
                 (0..state.last_objects).for_each(|_| publish_unsealed(&sealer));
                 if !state.is_interrupted {
-                    sealer.line.lock().finish();
+                    sealer.buffer.lock().finish();
                 }
                 sealer.close(state.is_interrupted);
             }
@@ -171,15 +171,15 @@ mod tests {
     }
 
     impl Offer for Race {
-        fn offer(&self, _: Instant, line: &Line) {
-            lock(&self.0).is_end_announced = line.lock().ring().may_end();
+        fn offer(&self, _: Instant, buffer: &TrackBuffer) {
+            lock(&self.0).is_end_announced = buffer.lock().ring().may_end();
             self.step();
         }
     }
 
     /// Publishes an object whose seal is left to the task.
     fn publish_unsealed(sealer: &Sealer) {
-        sealer.line.lock().publish(Instant::now(), b"object");
+        sealer.buffer.lock().publish(Instant::now(), b"object");
         sealer.published.notify();
     }
 
@@ -187,12 +187,13 @@ mod tests {
     async fn every_object_and_the_end_are_sealed_whenever_the_publisher_ends() {
         for case in 0..24 {
             let (steps_left, last_objects, is_interrupted) = (case / 4, u64::from(case / 2 % 2), case % 2 == 1);
-            let line = Arc::new(Line::new(1, Track::new_signing_origin(TrackConfig::default(), Mode::Reliable)));
+            let buffer =
+                Arc::new(TrackBuffer::new(1, Track::new_signing_origin(TrackConfig::default(), Mode::Reliable)));
             let (mesh, track) = ("mesh".parse().expect("valid"), "track".parse().expect("valid"));
             let scope = Scope { mesh, track, epoch: 1, origin: PeerId::from_key_bytes([1; 32]) };
             let race = Arc::new(Race::default());
-            let _offered = line.offer_to(race.clone());
-            let sealer = Arc::downgrade(&Sealer::start(Arc::clone(&line), scope, race.clone()));
+            let _offered = buffer.offer_to(race.clone());
+            let sealer = Arc::downgrade(&Sealer::start(Arc::clone(&buffer), scope, race.clone()));
             *lock(&race.0) =
                 RaceState { sealer: sealer.clone(), steps_left, last_objects, is_interrupted, ..RaceState::default() };
             let deadline = Instant::now() + Duration::from_secs(60);
@@ -202,7 +203,7 @@ mod tests {
                 lock(&race.0).sealer.upgrade().inspect(|sealer| publish_unsealed(sealer));
                 sleep(Duration::from_millis(1)).await;
             }
-            let track = line.lock();
+            let track = buffer.lock();
             assert_eq!(track.ring().tail_bytes(), 0, "case {case}: objects without a seal");
             assert!(lock(&race.0).is_end_announced, "case {case}: the child does not learn of the end");
             assert_eq!(track.is_interrupted(), is_interrupted, "case {case}");

@@ -10,13 +10,13 @@ use banyan_proto::{
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::{line::Line, *};
+use super::{buffer::TrackBuffer, *};
 use crate::{Item, Node, PublishOptions, Start, SubscribeOptions, Subscriber};
 
 /// The frame that the lying node sends instead of `frame`.
-pub(crate) fn change(line: &Line, frame: Frame) -> Frame {
+pub(crate) fn change(buffer: &TrackBuffer, frame: Frame) -> Frame {
     match frame {
-        Frame::Chunk(mut chunk) if line.lies.load(Ordering::Relaxed) && chunk.wire.len() > HEADER_BYTES => {
+        Frame::Chunk(mut chunk) if buffer.lies.load(Ordering::Relaxed) && chunk.wire.len() > HEADER_BYTES => {
             let mut wire = chunk.wire.to_vec();
             *wire.last_mut().expect("it has a payload") ^= 1;
             chunk.wire = wire.into();
@@ -100,8 +100,8 @@ async fn a_relay_that_changes_objects_is_named_and_left_and_everyone_gets_everyt
     for id in 0..OBJECTS / 4 {
         publisher.send(payload(id)).await.expect("sends");
     }
-    let line = until("the relay has received something", async || subscribers[liar].line()).await;
-    line.lies.store(true, Ordering::Relaxed);
+    let buffer = until("the relay has received something", async || subscribers[liar].buffer()).await;
+    buffer.lies.store(true, Ordering::Relaxed);
     let name = nodes[liar].peer_id().to_string();
     let mut events: Vec<_> = nodes.iter().map(Node::events).collect();
     let readers: Vec<_> = subscribers.into_iter().map(|subscriber| tokio::spawn(read_all(subscriber))).collect();

@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
+    buffer::{SharedTrack, TrackBuffer},
     feed::{Child, feed},
-    line::{Line, SharedTrack},
     pull::{PullEvents, Wanted, pull},
     *,
 };
@@ -54,9 +54,9 @@ fn wanted(shared: &SharedTrack) -> Wanted {
 async fn fed(
     end: impl FnOnce(oneshot::Sender<Option<u64>>, &tokio::task::JoinHandle<DataError>),
 ) -> (DataError, u64, bool) {
-    let line = Arc::new(Line::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
+    let buffer = Arc::new(TrackBuffer::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
     for _ in 0..3 {
-        line.lock().publish(Instant::now(), b"object");
+        buffer.lock().publish(Instant::now(), b"object");
     }
     let (up, down) = tokio::io::duplex(4096);
     let (mut up, activity) = (up.compat(), Arc::<Activity>::default());
@@ -74,31 +74,31 @@ async fn fed(
         Told(Some(told)),
     ));
     let opening = read_opening(&mut up, true).await.expect("is said");
-    let child = Child::new(Arc::clone(&line), None, &opening);
+    let child = Child::new(Arc::clone(&buffer), None, &opening);
     let feeding = tokio::spawn(feed(child, up, activity, Arc::default(), SharedPace::new(Instant::now()), false));
     opened.await.expect("the stream works");
     loop {
-        let seen = line.acks.count();
-        if line.lock().acked() >= 3 {
+        let seen = buffer.acks.count();
+        if buffer.lock().acked() >= 3 {
             break;
         }
-        line.acks.changed_since(seen).await;
+        buffer.acks.changed_since(seen).await;
     }
     end(leave, &pulling);
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
     let waited = !feeding.is_finished();
-    line.lock().publish(Instant::now(), b"object");
-    line.announce(Instant::now());
+    buffer.lock().publish(Instant::now(), b"object");
+    buffer.announce(Instant::now());
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
     let (fourth, position) = (frame::chunks(3, b"object").next().expect("one"), Position { id: 3, chunk: 0 });
-    let pushed = shared.line().expect("is open").acking(|track| track.push(Instant::now(), 2, position, fourth));
+    let pushed = shared.buffer().expect("is open").acking(|track| track.push(Instant::now(), 2, position, fourth));
     assert_eq!(pushed, Push::Stored, "the former parent has not sent the object");
     let error = feeding.await.expect("ends");
-    let acked = line.lock().acked();
+    let acked = buffer.lock().acked();
     (error, acked, waited)
 }
 
@@ -147,17 +147,17 @@ impl AsyncWrite for Dropped {
 /// claim then, everybody would wait for it.
 #[tokio::test]
 async fn the_farewell_of_a_child_counts_even_if_its_stream_is_gone_by_then() {
-    let line = Arc::new(Line::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
+    let buffer = Arc::new(TrackBuffer::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
     let track = TrackName::new("feed").expect("valid");
     let opening = Opening { track, ticket: Some(1), epoch: EPOCH, from: OpeningFrom::Oldest, header: 0 };
-    let child = Child::new(Arc::clone(&line), None, &opening);
-    line.lock().publish(Instant::now(), b"object");
+    let child = Child::new(Arc::clone(&buffer), None, &opening);
+    buffer.lock().publish(Instant::now(), b"object");
     let mut said = BytesMut::new();
     Frame::Leave.encode(&mut said);
     let stream = Dropped { said: futures::io::Cursor::new(said.to_vec()), met: false };
     let error = feed(child, stream, Arc::default(), Arc::default(), SharedPace::new(Instant::now()), false).await;
     assert!(matches!(error, DataError::Left), "{error}");
-    assert_eq!(line.lock().stable(), 1, "nobody is waited for");
+    assert_eq!(buffer.lock().stable(), 1, "nobody is waited for");
 }
 
 #[tokio::test]
@@ -191,5 +191,5 @@ async fn a_parent_that_is_left_has_no_say_in_what_is_missing() {
     up.write_all(&bytes).await.expect("it reads");
     let error = pulling.await.expect("it does not panic");
     assert!(matches!(error, DataError::Closed), "{error}");
-    assert_eq!(shared.line().expect("it has begun").lock().newest(), 1);
+    assert_eq!(shared.buffer().expect("it has begun").lock().newest(), 1);
 }

@@ -19,7 +19,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{data::line::Line, types::NodeError};
+use crate::{data::buffer::TrackBuffer, types::NodeError};
 
 /// The pause before the second inquiry about a running publication. The pause doubles after each inquiry.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -34,8 +34,8 @@ const PAUSE_STEPS: u32 = 16;
 #[derive(Debug)]
 pub(crate) struct Watch {
     pub(crate) track: TrackName,
-    /// The publication's line. `None` if the publication has not begun.
-    pub(crate) line: Option<Arc<Line>>,
+    /// The publication's buffer. `None` if the publication has not begun.
+    pub(crate) buffer: Option<Arc<TrackBuffer>>,
     /// Whether the origin keeps asking until the subscribers are done; see [`Subject::follows_up`].
     follows_up: bool,
     tally: Mutex<Tally>,
@@ -67,15 +67,20 @@ pub(crate) struct Wait {
 pub(crate) struct ReceiptCollector(pub(crate) mpsc::Sender<Round>);
 
 impl Watch {
-    pub(crate) fn new(track: TrackName, line: Option<Arc<Line>>, tally: Option<Tally>, follows_up: bool) -> Arc<Self> {
+    pub(crate) fn new(
+        track: TrackName,
+        buffer: Option<Arc<TrackBuffer>>,
+        tally: Option<Tally>,
+        follows_up: bool,
+    ) -> Arc<Self> {
         let tally = Mutex::new(tally.unwrap_or_else(|| Tally::new(Instant::now())));
-        Arc::new(Self { track, line, follows_up, tally })
+        Arc::new(Self { track, buffer, follows_up, tally })
     }
 
     /// Whether this is a live publication that has paused.
     pub(crate) fn is_paused_live(&self) -> bool {
-        let Some(line) = &self.line else { return false };
-        let state = line.lock();
+        let Some(buffer) = &self.buffer else { return false };
+        let state = buffer.lock();
         state.mode() == Mode::Live && state.is_paused()
     }
 
@@ -86,21 +91,21 @@ impl Watch {
     /// Builds the subject of the next inquiry. Also records the ring's state in the tally (the list of receivers).
     pub(crate) fn subject(&self, now: Instant) -> Subject {
         let (track, follows_up) = (self.track.clone(), self.follows_up);
-        let Some(line) = &self.line else {
+        let Some(buffer) = &self.buffer else {
             return Subject { track, epoch: None, objects: 0, ended_ms: None, follows_up };
         };
         self.tally().note_inquiry(now);
-        let state = line.lock();
+        let state = buffer.lock();
         let objects = state.ring().newest();
         let stable = if state.mode() == Mode::Live { 0 } else { state.stable() };
         self.tally().note_stable(now, stable);
-        let ended_ms = state.end().map(|_| age_ms(now, *line.ended.get_or_init(|| now)));
-        Subject { track, epoch: Some(line.epoch), objects, ended_ms, follows_up }
+        let ended_ms = state.end().map(|_| age_ms(now, *buffer.ended.get_or_init(|| now)));
+        Subject { track, epoch: Some(buffer.epoch), objects, ended_ms, follows_up }
     }
 
     /// Whether another origin's publication has taken the place of this one.
     pub(crate) fn is_overtaken(&self) -> bool {
-        self.tally().is_overtaken() || self.line.as_ref().is_some_and(|line| line.is_taken_over())
+        self.tally().is_overtaken() || self.buffer.as_ref().is_some_and(|buffer| buffer.is_taken_over())
     }
 
     fn is_over(&self, now: Instant, begun: Instant, wait: Wait) -> bool {

@@ -17,7 +17,7 @@ use banyan_proto::{
 };
 use banyan_system::lock;
 
-use crate::data::line::{Line, SharedTrack};
+use crate::data::buffer::{SharedTrack, TrackBuffer};
 
 /// Maximum number of records of finished subscriptions, about 100 bytes each. Beyond it, the oldest is evicted.
 const RECORDS_MAX: usize = 4_096;
@@ -182,25 +182,25 @@ impl Reading {
     fn receipt(&self, subject: &Subject) -> Option<Receipt> {
         let (current, newest) = {
             let state = self.shared.lock();
-            (state.epochs.current(self.place).map(|(line, _)| Arc::clone(line)), state.epochs.line().cloned())
+            (state.epochs.current(self.place).map(|(buffer, _)| Arc::clone(buffer)), state.epochs.line().cloned())
         };
-        let is_it = |line: &&Arc<Line>| Some(line.epoch) == subject.epoch;
-        let line = current.iter().chain(&newest).find(is_it);
+        let is_it = |buffer: &&Arc<TrackBuffer>| Some(buffer.epoch) == subject.epoch;
+        let buffer = current.iter().chain(&newest).find(is_it);
         let is_read = self.epoch.is_some() && self.epoch == subject.epoch;
-        let ends_subscription = |line: &Arc<Line>| {
-            let track = line.lock();
+        let ends_subscription = |buffer: &Arc<TrackBuffer>| {
+            let track = buffer.lock();
             track.end().is_some() && !track.is_interrupted() && !track.is_paused()
         };
         let may_miss = !is_read && !self.follows;
-        if may_miss && (self.is_ending || line.is_none() && current.as_ref().is_some_and(ends_subscription)) {
+        if may_miss && (self.is_ending || buffer.is_none() && current.as_ref().is_some_and(ends_subscription)) {
             return None;
         }
-        if may_miss && line.is_some() && current.is_none() {
+        if may_miss && buffer.is_some() && current.is_none() {
             // The publication had ended when this node found it, and the subscriber waits for the next one.
             return Some(Receipt { open: false, consumed: None, held: true, progress: 0, late: true });
         }
-        let (held, bytes) = line.map_or((self.is_ending, 0), |line| {
-            let track = line.lock();
+        let (held, bytes) = buffer.map_or((self.is_ending, 0), |buffer| {
+            let track = buffer.lock();
             let has_end = subject.ended_ms.is_none() || track.end().is_some();
             (has_end && track.ring().verified().id >= subject.objects, track.counters().bytes)
         });

@@ -14,7 +14,7 @@ use banyan_system::{
 };
 
 use super::data_dir::DataDir;
-use crate::data::line::{Line, SharedTrack};
+use crate::data::buffer::{SharedTrack, TrackBuffer};
 
 /// A file with this many lines is compacted: rewritten without the lines that later ones have replaced.
 const LINES_MAX: usize = 2 * REGISTERED_MAX;
@@ -70,8 +70,8 @@ impl Publications {
     }
 
     /// Records the end of a publication, if it has ended.
-    pub(crate) fn end(&mut self, track: &TrackName, line: &Line) {
-        let text = self.register.note_end(track, line.epoch, &line.lock());
+    pub(crate) fn end(&mut self, track: &TrackName, buffer: &TrackBuffer) {
+        let text = self.register.note_end(track, buffer.epoch, &buffer.lock());
         if let Some(text) = text {
             self.store(&text);
         }

@@ -65,15 +65,15 @@ impl Health {
 impl LocalTrack {
     /// Whether every object matters: the publisher has asked for that, or nothing is known of the publication.
     fn wants_every_object(&self) -> bool {
-        let Some(line) = self.shared.line() else { return true };
-        let track = line.lock();
+        let Some(buffer) = self.shared.buffer() else { return true };
+        let track = buffer.lock();
         track.mode() == Mode::Reliable || track.keep().is_some()
     }
 
     /// The end of an interrupted publication. Its last id marks the interruption, and is not an object.
     fn marked_end(&self) -> Option<u64> {
-        let line = self.shared.line()?;
-        let track = line.lock();
+        let buffer = self.shared.buffer()?;
+        let track = buffer.lock();
         if track.is_interrupted() { track.end() } else { None }
     }
 
@@ -182,7 +182,7 @@ impl Core {
                 TrackFault::Unpublished | TrackFault::Ended => continue,
                 TrackFault::OriginGone if local.health.origin.is_some_and(|origin| self.has_left(&origin)) => continue,
                 // That publication is known only from a saved position, which does not say how it ended.
-                TrackFault::OriginGone if local.shared.line().is_none() => FOLLOWER_WAITS,
+                TrackFault::OriginGone if local.shared.buffer().is_none() => FOLLOWER_WAITS,
                 TrackFault::OriginGone => PUBLISHER_LOST,
                 TrackFault::AwaitsHolder => FOLLOWER_WAITS,
                 TrackFault::Seeking | TrackFault::NotFed(_) => NOT_FED,
@@ -206,7 +206,9 @@ impl Core {
             return true;
         }
         let is_fed = self.mesh.tree(track).is_some_and(|tree| matches!(tree.state(), State::Attached | State::Origin));
-        is_fed && !self.awaits_holder(track) && !local.shared.line().is_some_and(|line| line.lock().is_interrupted())
+        is_fed
+            && !self.awaits_holder(track)
+            && !local.shared.buffer().is_some_and(|buffer| buffer.lock().is_interrupted())
     }
 }
 

@@ -21,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::routes::OPEN_TIMEOUT;
 use crate::{
     core::Core,
-    data::{DataError, fetch, line::Line},
+    data::{DataError, buffer::TrackBuffer, fetch},
 };
 
 /// Maximum number of fetches that this node serves on a track: in total, and to one peer. A refused peer tries again.
@@ -44,10 +44,10 @@ impl Core {
     pub(super) fn maintain_history(&mut self, now: Instant, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get_mut(track) else { return false };
         let shared = Arc::clone(&local.shared);
-        if let Some(line) = shared.line() {
-            let overrun = line.lock().overrun();
+        if let Some(buffer) = shared.buffer() {
+            let overrun = buffer.lock().overrun();
             if let Some((from, to)) = overrun {
-                shared.note_gap(line.epoch, from, to);
+                shared.note_gap(buffer.epoch, from, to);
             }
         }
         let replica = &mut local.history.replica;
@@ -89,7 +89,7 @@ impl Core {
             let _ = self.take_part(track, false);
         }
         let register = self.publications.register();
-        let answer = |replica: &mut Replica, epochs: &mut Epochs<Arc<Line>>| {
+        let answer = |replica: &mut Replica, epochs: &mut Epochs<Arc<TrackBuffer>>| {
             replica.recall((now, now_ms()), &self.mesh, (track, epochs), register);
             replica.on_message(now, &mut self.mesh, (track, epochs), from, message);
         };
@@ -143,11 +143,11 @@ impl Core {
     fn on_fetched(&mut self, track: &TrackName, fetch: Fetch) {
         let now = Instant::now();
         let Some(local) = self.tracks.get_mut(track) else { return };
-        let new_line = |epoch, track| Arc::new(Line::new(epoch, track));
-        local.history.replica.on_fetched(now, &mut local.shared.lock().epochs, fetch, (self.track_config, new_line));
+        let new_buffer = |epoch, track| Arc::new(TrackBuffer::new(epoch, track));
+        local.history.replica.on_fetched(now, &mut local.shared.lock().epochs, fetch, (self.track_config, new_buffer));
         local.shared.changed.notify();
-        if let Some(line) = local.shared.line() {
-            line.announce(now);
+        if let Some(buffer) = local.shared.buffer() {
+            buffer.announce(now);
         }
         self.maintain_history(now, track);
     }
@@ -162,10 +162,10 @@ impl Core {
         if !has_room || !self.mesh.may_read_history(&opening.track, &peer) {
             return;
         }
-        let Some(line) = local.shared.lock().epochs.stored(opening.epoch).cloned() else { return };
+        let Some(buffer) = local.shared.lock().epochs.stored(opening.epoch).cloned() else { return };
         let yields = (!stream.is_same_machine()).then(|| self.bulk_pace.clone());
         let task = banyan_system::spawn(async move {
-            if let Err(error) = fetch::serve_fetch(&line, &opening, stream, yields).await {
+            if let Err(error) = fetch::serve_fetch(&buffer, &opening, stream, yields).await {
                 logging::debug!(track = %opening.track, asker = %peer, %error, "the upload of retained objects was interrupted");
             }
         });

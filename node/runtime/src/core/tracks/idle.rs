@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::data::line::{Line, SharedTrack};
+use crate::data::buffer::{SharedTrack, TrackBuffer};
 
 /// `(minimum, maximum)` of the interval between visits to an idle track. Within these bounds, the interval equals the
 /// track's idle time. A *visit* is the periodic work that evicts old objects and detects the track's end.
@@ -19,19 +19,19 @@ pub(super) const MANY_TRACKS: usize = 64;
 #[derive(Debug)]
 pub(super) struct IdleState {
     until: Instant,
-    line: Option<Arc<Line>>,
+    buffer: Option<Arc<TrackBuffer>>,
     signals: u64,
 }
 
 impl IdleState {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack) -> Self {
-        // Read the change counter before the line. If a new epoch begins in between, it then shows up as a change.
+        // Read the change counter before the buffer. If a new epoch begins in between, it then shows up as a change.
         let changes = shared.changed.count();
-        let line = shared.line();
+        let buffer = shared.buffer();
         let until =
             now + now.saturating_duration_since(silent_since).clamp(IDLE_VISIT_INTERVAL.0, IDLE_VISIT_INTERVAL.1);
-        Self { until, signals: changes + signals(line.as_deref()), line }
+        Self { until, signals: changes + signals(buffer.as_deref()), buffer }
     }
 
     /// Makes the next visit due after the shortest interval.
@@ -41,11 +41,11 @@ impl IdleState {
 
     /// Whether the track is still idle: no visit is due, and the track has not changed.
     pub(super) fn is_still_idle(&self, now: Instant, shared: &SharedTrack) -> bool {
-        now < self.until && shared.changed.count() + signals(self.line.as_deref()) == self.signals
+        now < self.until && shared.changed.count() + signals(self.buffer.as_deref()) == self.signals
     }
 }
 
 /// The total number of data and acknowledgement notifications on `line`.
-fn signals(line: Option<&Line>) -> u64 {
-    line.map_or(0, |line| line.data.count() + line.acks.count())
+fn signals(buffer: Option<&TrackBuffer>) -> u64 {
+    buffer.map_or(0, |buffer| buffer.data.count() + buffer.acks.count())
 }

@@ -42,14 +42,14 @@ pub struct LagFigures {
 
 impl LocalTrack {
     pub(super) fn lag_figures(&self, now: Instant) -> Option<LagFigures> {
-        let line = self.shared.line()?;
+        let buffer = self.shared.buffer()?;
         let fresh = TrackLag::default();
-        let lag = if self.lag.epoch == line.epoch { &self.lag } else { &fresh };
-        let track = line.lock();
+        let lag = if self.lag.epoch == buffer.epoch { &self.lag } else { &fresh };
+        let track = buffer.lock();
         let mut figures = LagFigures {
             gauge: lag.meter.gauge(now, &track, lag.watch.publisher_waits()),
             unacknowledged: Gauge::unacknowledged(now, &track),
-            blocked: line.held.total(now),
+            blocked: buffer.held.total(now),
             holders: lag.watch.holders().iter().map(|holder| holder.name().to_owned()).collect(),
         };
         drop(track);
@@ -63,14 +63,14 @@ impl Core {
     /// Samples the track's subscribers and its publisher, and asks the mesh if the publisher keeps waiting.
     pub(super) fn watch_lag(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
-        let Some(line) = local.shared.line() else { return };
+        let Some(buffer) = local.shared.buffer() else { return };
         let lag = &mut local.lag;
-        if lag.epoch != line.epoch {
-            *lag = TrackLag { epoch: line.epoch, ..TrackLag::default() };
+        if lag.epoch != buffer.epoch {
+            *lag = TrackLag { epoch: buffer.epoch, ..TrackLag::default() };
         }
-        let mut state = line.lock();
+        let mut state = buffer.lock();
         lag.meter.sample(now, &mut state);
-        lag.watch.sample(now, &state, line.held.total(now));
+        lag.watch.sample(now, &state, buffer.held.total(now));
         drop(state);
         if lag.watch.poll_inquiry(now, self.mesh.table().live_len()) {
             self.lag.enqueue(track);
@@ -90,7 +90,7 @@ impl Core {
     /// This node's progress in a publication, if it has that publication.
     pub(in crate::core) fn gauge(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<Gauge> {
         let local = self.tracks.get(track)?;
-        if local.shared.line()?.epoch != epoch {
+        if local.shared.buffer()?.epoch != epoch {
             return None;
         }
         local.lag_figures(now).map(|figures| figures.gauge)

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     core::{Core, QUIET_TICK, TRACK_TICK},
-    data::line::Line,
+    data::buffer::TrackBuffer,
 };
 
 /// How long a node keeps feeding its children an ended track after its own subscribers have left.
@@ -89,7 +89,7 @@ impl Core {
             let silent_since = if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
             let mut idle = IdleState::begin(now, silent_since, &local.shared);
             let mut need = self.maintain_track(now, &track);
-            if need != Urgency::Quiet && self.tracks.len() > MANY_TRACKS && self.line_of(&track).is_none() {
+            if need != Urgency::Quiet && self.tracks.len() > MANY_TRACKS && self.buffer_of(&track).is_none() {
                 need = Urgency::Quiet;
                 idle.end_soon(now);
             }
@@ -166,13 +166,13 @@ impl Core {
         let mut is_urgent = !quiet;
         let (mut brought, mut has_grown) = (Vec::new(), false);
         let age = local.shared.lock().epochs.age(now);
-        if let Some(line) = local.shared.line() {
-            let mut state = line.lock();
+        if let Some(buffer) = local.shared.buffer() {
+            let mut state = buffer.lock();
             finished = state.end().is_some();
             local.switch = state.take_switch().or(local.switch);
             local.memory.is_live = state.mode() == Mode::Live;
             state.set_share(self.shares.of(local.memory.is_live));
-            let mut news = local.orphan_watch.update(now, &self.mesh, track, line.epoch, &mut state);
+            let mut news = local.orphan_watch.update(now, &self.mesh, track, buffer.epoch, &mut state);
             news |= state.handle_timeout(now);
             if state.is_awaited() {
                 // A resumed publication awaits its members as a new one does, but the node may not know its mesh yet.
@@ -182,19 +182,19 @@ impl Core {
                         age < GOSSIP_DELAY + self.mesh.propagation_delay()
                             || resumed_for.is_some() && age < YOUNG && self.mesh.table().live_len() <= 1
                             || state.awaits_first_ack()
-                            || self.mesh.is_awaited(track, line.epoch)
+                            || self.mesh.is_awaited(track, buffer.epoch)
                     }
                     _ => false,
                 };
                 state.set_awaited(awaited);
                 (news, quiet) = (news || !awaited, quiet && !awaited);
             }
-            let bounds = (line.epoch, state.ring().oldest(), state.newest(), state.ring().verified().chunk > 0);
+            let bounds = (buffer.epoch, state.ring().oldest(), state.newest(), state.ring().verified().chunk > 0);
             quiet &= local.reported_bounds == bounds && state.has_consumed(state.newest());
             if local.reported_bounds != bounds || !quiet {
                 let (_, before) = std::mem::replace(&mut local.active, (now, state.counters().bytes));
                 arrived = local.active.1.saturating_sub(before);
-                is_urgent |= line.held.is_running() || arrived >= LIGHT_BYTES_PER_S / 2;
+                is_urgent |= buffer.held.is_running() || arrived >= LIGHT_BYTES_PER_S / 2;
             }
             if self.mesh.tree(track).is_some_and(Tree::on_trial) {
                 brought.extend(state.brought());
@@ -202,12 +202,12 @@ impl Core {
             }
             drop(state);
             if news {
-                line.announce(now);
-                line.acks.notify();
+                buffer.announce(now);
+                buffer.acks.notify();
             }
             // Report the ring's bounds only if the ring belongs to the epoch that the tree follows now.
             let followed =
-                self.mesh.tree(track).and_then(Tree::source).is_some_and(|source| source.epoch == line.epoch);
+                self.mesh.tree(track).and_then(Tree::source).is_some_and(|source| source.epoch == buffer.epoch);
             if followed && std::mem::replace(&mut local.reported_bounds, bounds) != bounds {
                 let (_, oldest, next, is_partial) = bounds;
                 self.mesh
@@ -245,7 +245,7 @@ impl Core {
                 local.lookups = (now, times + 1);
                 self.host.find_providers(track_key(track));
             }
-            let rests = local.shared.line().is_some_and(|line| line.lock().is_resting());
+            let rests = local.shared.buffer().is_some_and(|buffer| buffer.lock().is_resting());
             let is_missed = lost && local.published.is_none() && !finished && !rests && local.expects_origin(now);
             local.shared.set_origin_lost(is_missed);
         }
@@ -318,11 +318,11 @@ impl Core {
         if !must_yield {
             return;
         }
-        if let Some(line) = local.published.take() {
-            line.take_over();
-            self.publications.end(track, &line);
+        if let Some(buffer) = local.published.take() {
+            buffer.take_over();
+            self.publications.end(track, &buffer);
             local.take_charge(now);
-            if let Some(ended) = line.ended.get() {
+            if let Some(ended) = buffer.ended.get() {
                 self.yielded.add(track, *ended);
             }
         }
@@ -337,15 +337,15 @@ impl Core {
     /// and the publisher resumes it as after a restart of its node.
     fn abandon_if_detached(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
-        if !local.published.as_ref().is_some_and(|line| line.is_detached())
+        if !local.published.as_ref().is_some_and(|buffer| buffer.is_detached())
             || now < *local.detached.get_or_insert(now) + REPUBLISH_WAIT_MAX
         {
             return;
         }
-        if let Some(line) = local.published.take() {
-            let mut state = line.lock();
+        if let Some(buffer) = local.published.take() {
+            let mut state = buffer.lock();
             let objects = local.stored_objects.max(state.newest());
-            self.followers.note_stop(track, Stop { epoch: line.epoch, objects, is_orderly: state.is_resting() });
+            self.followers.note_stop(track, Stop { epoch: buffer.epoch, objects, is_orderly: state.is_resting() });
             state.resign();
         }
         local.detached = None;
@@ -357,8 +357,8 @@ impl Core {
 
     /// Tells the mesh and the register, once, that this node's publication of `track` has ended.
     pub(in crate::core) fn note_end(&mut self, now: Instant, track: &TrackName) {
-        if let Some(line) = self.tracks.get_mut(track).and_then(|local| local.take_end(now)) {
-            self.publications.end(track, line);
+        if let Some(buffer) = self.tracks.get_mut(track).and_then(|local| local.take_end(now)) {
+            self.publications.end(track, buffer);
             self.mesh.end_publish(now, track);
         }
     }
@@ -366,8 +366,8 @@ impl Core {
     /// As [`Core::note_end`], for all tracks.
     pub(super) fn note_ends(&mut self, now: Instant) {
         for (track, local) in &mut self.tracks {
-            if let Some(line) = local.take_end(now) {
-                self.publications.end(track, line);
+            if let Some(buffer) = local.take_end(now) {
+                self.publications.end(track, buffer);
                 self.mesh.end_publish(now, track);
             }
         }
@@ -431,13 +431,13 @@ impl Core {
 
 impl LocalTrack {
     /// Returns this node's publication once, when it is first found to have ended.
-    fn take_end(&mut self, now: Instant) -> Option<&Arc<Line>> {
-        let line = self.published.as_ref()?;
-        if self.ended.is_some() || line.lock().end().is_none() {
+    fn take_end(&mut self, now: Instant) -> Option<&Arc<TrackBuffer>> {
+        let buffer = self.published.as_ref()?;
+        if self.ended.is_some() || buffer.lock().end().is_none() {
             return None;
         }
         self.ended = Some(now);
-        Some(line)
+        Some(buffer)
     }
 }
 

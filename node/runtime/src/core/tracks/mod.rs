@@ -36,8 +36,8 @@ pub(super) use self::{retained::Retained, routes::Publication};
 use super::{Core, TRACK_TICK};
 use crate::{
     data::{
+        buffer::{SharedTrack, TrackBuffer},
         feeder::Sent,
-        line::{Line, SharedTrack},
         sealer::Sealer,
     },
     delivery::collection::Watch,
@@ -67,7 +67,7 @@ pub(super) type StreamKey = (PeerId, u64);
 pub(super) struct LocalTrack {
     shared: Arc<SharedTrack>,
     /// This node's publication.
-    published: Option<Arc<Line>>,
+    published: Option<Arc<TrackBuffer>>,
     /// When this node's publication ended.
     ended: Option<Instant>,
     /// When this node resumed its publication; `None` if the publication began here.
@@ -193,10 +193,10 @@ impl LocalTrack {
     }
 
     /// Makes `line` this node's publication.
-    fn set_published(&mut self, line: &Arc<Line>, resumed: Option<Instant>, is_resumable: bool) {
+    fn set_published(&mut self, buffer: &Arc<TrackBuffer>, resumed: Option<Instant>, is_resumable: bool) {
         // Retention by size has no time limit, so such a publication is served until the next one.
-        let kept_for = line.lock().keep().map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
-        self.published = Some(Arc::clone(line));
+        let kept_for = buffer.lock().keep().map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
+        self.published = Some(Arc::clone(buffer));
         self.resumed = resumed;
         self.is_resumable = is_resumable;
         self.detached = None;
@@ -282,13 +282,14 @@ impl Core {
         self.note_end(now, &track);
         let signed = terms.integrity == Integrity::Signed;
         let age = resumption.as_ref().map(|resumption| resumption.age);
-        let current = self.line_of(&track).filter(|line| resumption.as_ref().is_some_and(|it| it.epoch == line.epoch));
-        if current.is_none() && self.published(&track).is_some_and(Line::is_detached) {
+        let current =
+            self.buffer_of(&track).filter(|buffer| resumption.as_ref().is_some_and(|it| it.epoch == buffer.epoch));
+        if current.is_none() && self.published(&track).is_some_and(TrackBuffer::is_detached) {
             // The publisher has come back without its publication, or another one has come.
             self.mesh.end_publish(now, &track);
         }
         let (epoch, mut state) = match (resumption, current) {
-            (Some(resumption), Some(line)) => return self.readopt(now, track, line, terms, *resumption),
+            (Some(resumption), Some(buffer)) => return self.readopt(now, track, buffer, terms, *resumption),
             (Some(resumption), None) => {
                 let resumed = self.mesh.resume(now, &track, resumption.epoch, terms, resumption.age);
                 resumed.map_err(|error| node_error(error, &track))?;
@@ -307,13 +308,13 @@ impl Core {
         if !is_resumable {
             state.extend_window();
         }
-        let line = Arc::new(Line::new(epoch, state));
+        let buffer = Arc::new(TrackBuffer::new(epoch, state));
         let scope = self.scope(&track, epoch, self.mesh.me());
-        let sealer = signed.then(|| Sealer::start(Arc::clone(&line), scope, Arc::clone(&self.keys)));
+        let sealer = signed.then(|| Sealer::start(Arc::clone(&buffer), scope, Arc::clone(&self.keys)));
         let (me, table) = (self.mesh.me(), self.mesh.table());
-        line.lock().set_awaited(age.is_some() || table.iter_live().any(|row| row.peer != me));
+        buffer.lock().set_awaited(age.is_some() || table.iter_live().any(|row| row.peer != me));
         if age.is_none() && self.mesh.may_be_awaited(&track, epoch) {
-            line.lock().expect_child(now + GOSSIP_DELAY);
+            buffer.lock().expect_child(now + GOSSIP_DELAY);
         }
         let retained = self.retained.forget(&track);
         let shared = Arc::clone(&self.local_track(&track).shared);
@@ -324,12 +325,12 @@ impl Core {
             local.shared.lock().epochs.remember(retained);
         }
         match age {
-            Some(age) => local.shared.resume(now, &line, age),
-            None => local.shared.begin(now, &line),
+            Some(age) => local.shared.resume(now, &buffer, age),
+            None => local.shared.begin(now, &buffer),
         }
-        local.set_published(&line, age.map(|_| now), is_resumable);
+        local.set_published(&buffer, age.map(|_| now), is_resumable);
         self.tick_soon(now);
-        Ok(Publisher::new(track, line, sealer, self.receipt_collector.clone()).resumable(is_resumable))
+        Ok(Publisher::new(track, buffer, sealer, self.receipt_collector.clone()).resumable(is_resumable))
     }
 
     /// Lets a publisher with a store continue the publication `line`, which this node still has. Its readers notice nothing.
@@ -337,56 +338,56 @@ impl Core {
         &mut self,
         now: Instant,
         track: TrackName,
-        line: Arc<Line>,
+        buffer: Arc<TrackBuffer>,
         terms: Terms,
         resumption: Resumption,
     ) -> Result<Publisher, NodeError> {
         let is_origin = self.published(&track).is_some();
-        if !resumption.track.is_stored() || is_origin && !line.is_detached() && line.lock().end().is_none() {
+        if !resumption.track.is_stored() || is_origin && !buffer.is_detached() && buffer.lock().end().is_none() {
             return Err(NodeError::NotResumable(track));
         }
-        if line.is_taken_over() || !line.lock().may_adopt(&resumption.track) {
+        if buffer.is_taken_over() || !buffer.lock().may_adopt(&resumption.track) {
             return Err(NodeError::TakenOver(track));
         }
         if !is_origin {
-            let resumed = self.mesh.resume(now, &track, line.epoch, terms, resumption.age);
+            let resumed = self.mesh.resume(now, &track, buffer.epoch, terms, resumption.age);
             resumed.map_err(|error| node_error(error, &track))?;
         }
-        line.set_detached(false);
-        line.lock().adopt(now, resumption.track);
-        line.announce(now);
+        buffer.set_detached(false);
+        buffer.lock().adopt(now, resumption.track);
+        buffer.announce(now);
         let local = self.local_track(&track);
-        local.set_published(&line, Some(now), true);
+        local.set_published(&buffer, Some(now), true);
         local.shared.set_origin_lost(false);
         self.tick_soon(now);
-        Ok(Publisher::new(track, line, None, self.receipt_collector.clone()).resumable(true))
+        Ok(Publisher::new(track, buffer, None, self.receipt_collector.clone()).resumable(true))
     }
 
     /// The publication that this node serves as the origin of a track.
-    pub(super) fn published(&self, track: &TrackName) -> Option<&Line> {
+    pub(super) fn published(&self, track: &TrackName) -> Option<&TrackBuffer> {
         self.tracks.get(track)?.published.as_deref()
     }
 
     /// The current publication of a track that this node takes part in.
-    pub(super) fn line_of(&self, track: &TrackName) -> Option<Arc<Line>> {
-        self.tracks.get(track)?.shared.line()
+    pub(super) fn buffer_of(&self, track: &TrackName) -> Option<Arc<TrackBuffer>> {
+        self.tracks.get(track)?.shared.buffer()
     }
 
     /// Connects the publisher's store to the publication `epoch`; `None` if there is no such publication with a store.
     pub(crate) fn attach_store(&self, track: &TrackName, epoch: u64) -> Option<Store> {
-        self.line_of(track).filter(|line| line.epoch == epoch && line.lock().has_store()).map(Store::attach)
+        self.buffer_of(track).filter(|buffer| buffer.epoch == epoch && buffer.lock().has_store()).map(Store::attach)
     }
 
     /// Stops accepting objects from publishers. Returns the publications that may not have been fully delivered.
     pub(super) fn shut_publications(&self) -> Vec<Arc<Watch>> {
         let in_transit = |(track, local): (&TrackName, &LocalTrack)| {
-            let line = local.published.as_ref()?;
-            line.shut();
-            if local.is_resumable && !line.is_detached() {
-                line.lock().rest();
-                line.announce(Instant::now());
+            let buffer = local.published.as_ref()?;
+            buffer.shut();
+            if local.is_resumable && !buffer.is_detached() {
+                buffer.lock().rest();
+                buffer.announce(Instant::now());
             }
-            let state = line.lock();
+            let state = buffer.lock();
             let has_ended = state.end().is_some();
             // A publication that has just ended may be undelivered: a receiver may not have found a parent yet. Also, the
             // end marker is sent only after the last acknowledgement.
@@ -395,10 +396,10 @@ impl Core {
                 Mode::Reliable => state.stable() < state.ring().newest() || state.is_awaited(),
                 Mode::Live => has_ended && !local.feeds.is_empty(),
             };
-            if line.is_delivered() || state.is_stored() && !has_ended || !is_fresh && !is_owed {
+            if buffer.is_delivered() || state.is_stored() && !has_ended || !is_fresh && !is_owed {
                 return None;
             }
-            Some(Watch::new(track.clone(), Some(Arc::clone(line)), None, false))
+            Some(Watch::new(track.clone(), Some(Arc::clone(buffer)), None, false))
         };
         self.tracks.iter().filter_map(in_transit).collect()
     }
@@ -415,11 +416,11 @@ impl Core {
     /// Otherwise they would follow the new publication and miss the ended one.
     fn may_republish(&self, track: &TrackName) -> bool {
         let Some(local) = self.tracks.get(track) else { return true };
-        let Some(line) = local.published.as_ref().filter(|line| line.lock().end().is_some()) else { return true };
+        let Some(buffer) = local.published.as_ref().filter(|buffer| buffer.lock().end().is_some()) else { return true };
         let is_heard =
             local.shared.lock().epochs.age(Instant::now()).is_none_or(|age| age >= self.mesh.propagation_delay());
         local.ended.is_some_and(|at| at.elapsed() >= REPUBLISH_WAIT_MAX)
-            || !self.mesh.is_awaited(track, line.epoch) && is_heard && line.lock().is_read()
+            || !self.mesh.is_awaited(track, buffer.epoch) && is_heard && buffer.lock().is_read()
     }
 
     fn scope(&self, track: &TrackName, epoch: u64, origin: PeerId) -> Scope {
@@ -466,9 +467,9 @@ impl Core {
     pub(super) fn close_tracks(&mut self) {
         for (track, local) in &self.tracks {
             local.shared.close();
-            if let Some(line) = &local.published {
-                line.shut();
-                self.publications.end(track, line);
+            if let Some(buffer) = &local.published {
+                buffer.shut();
+                self.publications.end(track, buffer);
             }
         }
     }
@@ -486,8 +487,8 @@ impl Core {
             here.missing = local.shared.losses().total();
             // Without an origin, a node may still hold earlier publications.
             here.ring_bytes = local.memory.bytes as u64;
-            let Some(line) = local.shared.line() else { continue };
-            let track = line.lock();
+            let Some(buffer) = local.shared.buffer() else { continue };
+            let track = buffer.lock();
             here.mode = Some(if track.mode() == Mode::Live { "live" } else { "reliable" }.to_owned());
             let signed = track.integrity() == Integrity::Signed;
             here.integrity = Some(if signed { "signed" } else { "none" }.to_owned());

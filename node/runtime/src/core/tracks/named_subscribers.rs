@@ -22,7 +22,7 @@ use banyan_system::{
     text::some_of,
 };
 
-use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
+use crate::{core::Core, data::buffer::TrackBuffer, state::data_dir::DataDir};
 
 /// A grace period: a durable subscriber that returns, or starts at the oldest objects, is briefly far behind.
 const CATCHING_UP: Duration = Duration::from_secs(5);
@@ -113,21 +113,21 @@ impl Followers {
     }
 
     /// The progress of the durable subscribers of `line`, including those that are expected to read it.
-    fn reached(&self, now: Instant, track: &TrackName, line: &Line) -> Vec<Reached> {
-        let mut reached = self.named.reached(now, track, line.epoch);
-        if line.lock().is_stored() {
+    fn reached(&self, now: Instant, track: &TrackName, buffer: &TrackBuffer) -> Vec<Reached> {
+        let mut reached = self.named.reached(now, track, buffer.epoch);
+        if buffer.lock().is_stored() {
             self.absent.add_to(track, &mut reached);
         }
         reached
     }
 
     /// Tells the publication `line` which durable subscribers it must wait for.
-    fn set_needed(&self, now: Instant, track: &TrackName, line: &Line) {
-        let mut ring = line.lock();
+    fn set_needed(&self, now: Instant, track: &TrackName, buffer: &TrackBuffer) {
+        let mut ring = buffer.lock();
         let needed = if ring.has_store() {
-            self.named.foremost(track, line.epoch)
+            self.named.foremost(track, buffer.epoch)
         } else {
-            self.named.needed(now, track, line.epoch)
+            self.named.needed(now, track, buffer.epoch)
         };
         ring.set_needed(needed);
     }
@@ -191,28 +191,28 @@ impl Core {
     pub(super) fn take_reports(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         let reports = local.history.replica.take_reports();
-        let Some(line) = &local.published else { return };
-        let newest = Position::new(line.epoch, line.lock().newest());
+        let Some(buffer) = &local.published else { return };
+        let newest = Position::new(buffer.epoch, buffer.lock().newest());
         let followers = &mut self.followers;
         for report in reports {
             // The entries must stay as they are until the publisher has learned where to begin again.
-            if line.is_taken_over() {
+            if buffer.is_taken_over() {
                 break;
             }
-            let mut ring = line.lock();
+            let mut ring = buffer.lock();
             let is_open_store = ring.is_stored() && ring.end().is_none();
-            if is_open_store && followers.named.detect_fork(now, track, &report, (line.epoch, &mut ring)) {
+            if is_open_store && followers.named.detect_fork(now, track, &report, (buffer.epoch, &mut ring)) {
                 drop(ring);
                 logging::warn!(%track, follower = %report.name, "the publication has forked: a subscriber has other objects than the publisher");
-                line.take_over();
+                buffer.take_over();
             } else if followers.named.note(now, track, report, newest) {
                 followers.save_at = Some(now);
             }
             followers.save_at.get_or_insert(now + SAVE_INTERVAL);
         }
-        followers.set_needed(now, track, line);
-        if line.is_unread() {
-            line.followed.notify();
+        followers.set_needed(now, track, buffer);
+        if buffer.is_unread() {
+            buffer.followed.notify();
         }
     }
 
@@ -239,10 +239,10 @@ impl Core {
         let mut away: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         let mut behind: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         for (track, local) in &self.tracks {
-            let Some(line) = &local.published else { continue };
-            self.followers.set_needed(now, track, line);
-            for reached in self.followers.reached(now, track, line) {
-                match judge(now, line, reached.next, reached.idle) {
+            let Some(buffer) = &local.published else { continue };
+            self.followers.set_needed(now, track, buffer);
+            for reached in self.followers.reached(now, track, buffer) {
+                match judge(now, buffer, reached.next, reached.idle) {
                     SubscriberHealth::Well => {}
                     SubscriberHealth::Away => away.entry(reached.name).or_default().push(track.to_string()),
                     SubscriberHealth::Behind => behind.entry(reached.name).or_default().push(track.to_string()),
@@ -273,14 +273,14 @@ impl Core {
     pub(crate) fn pause_stored(&mut self, track: &TrackName, epoch: u64, objects: u64) -> Option<Lag> {
         let now = Instant::now();
         let local = self.tracks.get_mut(track)?;
-        let line = local.published.as_ref().filter(|line| line.epoch == epoch && line.lock().is_stored())?;
-        line.lock().rest();
-        line.announce(now);
+        let buffer = local.published.as_ref().filter(|buffer| buffer.epoch == epoch && buffer.lock().is_stored())?;
+        buffer.lock().rest();
+        buffer.announce(now);
         let mut lag = Lag::default();
         lag.track = track.to_string();
         lag.epoch = epoch;
-        lag.publisher_waits = line.lock().newest() < objects;
-        let is_unread = objects > 0 && line.lock().awaits_follower();
+        lag.publisher_waits = buffer.lock().newest() < objects;
+        let is_unread = objects > 0 && buffer.lock().awaits_follower();
         local.stored_objects = objects;
         lag.followers = self.follower_lags(now, track, objects);
         // A publisher that has resumed has filled the ring again, although nobody has ever read it.
@@ -290,11 +290,11 @@ impl Core {
 
     /// The lag of the named subscribers of `track`, if this node publishes it. The publication has at least `objects`.
     pub(in crate::core) fn follower_lags(&self, now: Instant, track: &TrackName, objects: u64) -> Vec<FollowerLag> {
-        let Some(line) = self.published(track) else { return Vec::new() };
+        let Some(buffer) = self.published(track) else { return Vec::new() };
         // A publisher that waits for a durable subscriber has at least one more object in its store.
-        let newest = (line.lock().newest() + u64::from(line.is_unread())).max(objects);
+        let newest = (buffer.lock().newest() + u64::from(buffer.is_unread())).max(objects);
         let mut lags = Vec::new();
-        for reached in self.followers.reached(now, track, line) {
+        for reached in self.followers.reached(now, track, buffer) {
             let mut lag = FollowerLag::default();
             lag.name = reached.name.to_string();
             lag.behind_objects = newest.saturating_sub(reached.next);
@@ -314,15 +314,15 @@ enum SubscriberHealth {
 }
 
 /// Assesses a durable subscriber that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
-fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> SubscriberHealth {
-    let track = line.lock();
-    if track.keep().is_none() || next >= track.newest() && !line.is_unread() {
+fn judge(now: Instant, buffer: &TrackBuffer, next: u64, idle: Duration) -> SubscriberHealth {
+    let track = buffer.lock();
+    if track.keep().is_none() || next >= track.newest() && !buffer.is_unread() {
         return SubscriberHealth::Well;
     }
     let is_away = idle >= RESTART;
     // A publisher with a store waits for a durable subscriber that makes progress, or serves it, however far behind that is.
     let is_expiring = track.is_half_expired(now, next) && (is_away || !track.is_stored());
-    let is_in_store = line.is_unread() || is_expiring && track.has_store();
+    let is_in_store = buffer.is_unread() || is_expiring && track.has_store();
     if is_expiring && !track.has_store() || is_in_store && idle >= STORE_PATIENCE {
         SubscriberHealth::Behind
     } else if is_away {

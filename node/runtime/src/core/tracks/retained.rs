@@ -18,7 +18,7 @@ use banyan_proto::{
 
 use crate::{
     core::{Core, inquiries::Purpose},
-    data::line::Line,
+    data::buffer::TrackBuffer,
 };
 
 /// Maximum numbers of retained tracks and bytes. Beyond them, the oldest publication is evicted.
@@ -37,7 +37,7 @@ pub(in crate::core) struct Retained(BTreeMap<TrackName, RetainedPublication>);
 
 #[derive(Debug)]
 struct RetainedPublication {
-    line: Arc<Line>,
+    buffer: Arc<TrackBuffer>,
     /// How long the publication ran before it ended.
     lasted: Duration,
     ended: Instant,
@@ -46,13 +46,13 @@ struct RetainedPublication {
 
 impl Retained {
     /// Forgets the publication of `track`, and returns its ring.
-    pub(super) fn forget(&mut self, track: &TrackName) -> Option<Arc<Line>> {
-        self.0.remove(track).map(|kept| kept.line)
+    pub(super) fn forget(&mut self, track: &TrackName) -> Option<Arc<TrackBuffer>> {
+        self.0.remove(track).map(|kept| kept.buffer)
     }
 
     /// Retains the newest object of a complete publication. Video tracks are skipped: a single object is of no use there.
-    fn keep(&mut self, now: Instant, track: &TrackName, line: Arc<Line>, lasted: Duration, ended: Instant) {
-        let mut state = line.lock();
+    fn keep(&mut self, now: Instant, track: &TrackName, buffer: Arc<TrackBuffer>, lasted: Duration, ended: Instant) {
+        let mut state = buffer.lock();
         let newest = state.end().and_then(|end| end.checked_sub(1));
         let Some(newest) = newest.filter(|_| !state.is_interrupted() && state.marks().is_empty()) else { return };
         if state.readers(ReaderKind::Local) == 0 {
@@ -64,7 +64,7 @@ impl Retained {
         }
         let bytes = state.ring().bytes();
         drop(state);
-        self.0.entry(track.clone()).or_insert(RetainedPublication { line, lasted, ended, bytes });
+        self.0.entry(track.clone()).or_insert(RetainedPublication { buffer, lasted, ended, bytes });
         while self.0.len() > TRACKS_MAX || self.0.values().map(|kept| kept.bytes).sum::<usize>() > BYTES_MAX {
             let oldest = self.0.iter().min_by_key(|(_, kept)| kept.ended).map(|(track, _)| track.clone());
             self.0.retain(|track, _| Some(track) != oldest.as_ref());
@@ -76,10 +76,10 @@ impl Core {
     /// Stops serving this node's publication of `track`, and retains its newest object.
     pub(super) fn withdraw(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
-        if let Some(line) = local.published.take() {
+        if let Some(buffer) = local.published.take() {
             let ended = local.ended.unwrap_or(now);
             let lasted = local.shared.lock().epochs.age(ended).unwrap_or_default();
-            self.retained.keep(now, track, line, lasted, ended);
+            self.retained.keep(now, track, buffer, lasted, ended);
             // Earlier publications may be kept for longer than the last one.
             local.take_charge(now);
         }
@@ -99,7 +99,7 @@ impl Core {
         }
         let mut sought = Vec::new();
         for (track, local) in &mut self.tracks {
-            local.newest_search.take_if(|_| local.shared.line().is_some());
+            local.newest_search.take_if(|_| local.shared.buffer().is_some());
             let Some((due, pause)) = local.newest_search.as_mut().filter(|(due, _)| *due <= now) else { continue };
             if sought.len() < SUBJECTS_MAX && !inspect::has_origin(&self.mesh, track) {
                 *due = now + pause.wait();
@@ -125,16 +125,16 @@ impl Core {
 
     pub(in crate::core) fn serve_retained(&mut self, now: Instant, track: &TrackName) {
         let Some(kept) = self.retained.0.get(track).filter(|_| !self.stopping) else { return };
-        let (line, age) = (Arc::clone(&kept.line), kept.lasted + now.saturating_duration_since(kept.ended));
+        let (buffer, age) = (Arc::clone(&kept.buffer), kept.lasted + now.saturating_duration_since(kept.ended));
         let terms = {
-            let state = line.lock();
+            let state = buffer.lock();
             Terms { mode: state.mode(), integrity: state.integrity(), framing: state.framing() }
         };
-        if self.mesh.serve_again(now, track, line.epoch, terms, age) {
-            line.set_delivered();
+        if self.mesh.serve_again(now, track, buffer.epoch, terms, age) {
+            buffer.set_delivered();
             let local = self.local_track(track);
-            local.shared.restore_ended(now, &line, age);
-            (local.published, local.ended, local.leaving) = (Some(line), Some(now), false);
+            local.shared.restore_ended(now, &buffer, age);
+            (local.published, local.ended, local.leaving) = (Some(buffer), Some(now), false);
             local.served_for = SERVE_DURATION;
         }
     }
@@ -146,13 +146,13 @@ mod tests {
 
     use super::*;
 
-    fn ended(now: Instant, mode: Mode, lengths: impl Iterator<Item = usize>) -> Arc<Line> {
+    fn ended(now: Instant, mode: Mode, lengths: impl Iterator<Item = usize>) -> Arc<TrackBuffer> {
         let mut track = Track::new_origin(TrackConfig::default(), mode);
         for length in lengths {
             track.publish(now, &vec![7; length]);
         }
         track.finish();
-        Arc::new(Line::new(1, track))
+        Arc::new(TrackBuffer::new(1, track))
     }
 
     #[test]
@@ -165,9 +165,15 @@ mod tests {
                 let mode = if rng.bool() { Mode::Live } else { Mode::Reliable };
                 let last = if number % 2 == 0 { 3 << 20 } else { rng.usize(..100) };
                 let lengths: Vec<usize> = (0..100).map(|_| 1 << rng.usize(..17)).chain([last]).collect();
-                let line = ended(now, mode, lengths.into_iter());
-                retained.keep(now, &name(number), Arc::clone(&line), Duration::ZERO, now + Duration::from_secs(number));
-                let state = line.lock();
+                let buffer = ended(now, mode, lengths.into_iter());
+                retained.keep(
+                    now,
+                    &name(number),
+                    Arc::clone(&buffer),
+                    Duration::ZERO,
+                    now + Duration::from_secs(number),
+                );
+                let state = buffer.lock();
                 assert!(state.ring().oldest() <= 100, "seed {seed}");
                 assert!(state.ring().bytes() <= last + 2 * RUN_BYTES, "seed {seed}");
             }

@@ -24,8 +24,8 @@ use super::{
     StreamKey,
 };
 use crate::data::{
+    buffer::{SharedTrack, TrackBuffer},
     feed::{self, Child},
-    line::{Line, SharedTrack},
     pull::{self, PullEvents, Wanted},
 };
 
@@ -45,7 +45,7 @@ pub(in crate::core) struct Publication {
 #[derive(Debug)]
 pub(super) struct Feeding {
     pub(super) task: AbortHandle,
-    line: Arc<Line>,
+    buffer: Arc<TrackBuffer>,
     reader: ReaderId,
     /// Whether the child is on another machine.
     pub(super) remote: bool,
@@ -61,14 +61,14 @@ impl Feeding {
     /// Returns `(lag, maximum lag)`. The child's lag is the age of the next object to send to it. The maximum is the age
     /// of the ring's oldest object, or `None` on a reliable track.
     pub(super) fn behind(&self, now: Instant) -> (Duration, Option<Duration>) {
-        let track = self.line.lock();
+        let track = self.buffer.lock();
         (track.behind(now, self.reader), track.reach(now))
     }
 
     /// Suspends (`lapsed`) or restores the child's claim, so that an unresponsive child delays the others no longer than
     /// a lost child would.
     pub(super) fn set_lapsed(&self, lapsed: bool) {
-        self.line.acking(|track| track.set_lapsed(self.reader, lapsed));
+        self.buffer.acking(|track| track.set_lapsed(self.reader, lapsed));
     }
 }
 
@@ -274,16 +274,16 @@ impl Core {
         let levels = self.mesh.tree(&track).map_or(0, Tree::height);
         let local = self.local_track(&track);
         let waiting = local.waiting.remove(&(child, ticket));
-        let line = local.shared.line();
-        let (Some((mut stream, opening)), Some(line)) = (waiting, line) else {
+        let buffer = local.shared.buffer();
+        let (Some((mut stream, opening)), Some(buffer)) = (waiting, buffer) else {
             self.mesh.handle_input(
                 Instant::now(),
                 mesh::Input::Tree(track, banyan_tree::Input::ChildClosed { peer: child, ticket }),
             );
             return;
         };
-        if opening.epoch != line.epoch {
-            logging::debug!(%track, %child, opening.epoch, ours = line.epoch, "the child follows another epoch");
+        if opening.epoch != buffer.epoch {
+            logging::debug!(%track, %child, opening.epoch, ours = buffer.epoch, "the child follows another epoch");
             self.mesh.handle_input(
                 Instant::now(),
                 mesh::Input::Tree(track, banyan_tree::Input::ChildClosed { peer: child, ticket }),
@@ -294,7 +294,7 @@ impl Core {
         let (remote, written) = (!stream.is_same_machine(), sent.written());
         let blocked = sent.blocked.total(Instant::now());
         stream.drive();
-        let fed = Child::new(Arc::clone(&line), owner, &opening);
+        let fed = Child::new(Arc::clone(&buffer), owner, &opening);
         let reader = fed.reader();
         let task = banyan_system::spawn(async move {
             let reason = feed::feed(fed, stream, activity, sent, pace, remote).await.to_string();
@@ -303,12 +303,12 @@ impl Core {
         });
         let replaced = local.feeds.remove(&(child, ticket)).inspect(|replaced| replaced.task.abort());
         let (task, deferred) = (task.abort_handle(), replaced.is_some_and(|replaced| replaced.deferred));
-        line.lock().set_deferred(reader, deferred);
-        let feeding = Feeding { task, line: Arc::clone(&line), reader, remote, written, blocked, deferred };
+        buffer.lock().set_deferred(reader, deferred);
+        let feeding = Feeding { task, buffer: Arc::clone(&buffer), reader, remote, written, blocked, deferred };
         local.feeds.insert((child, ticket), feeding);
-        line.lock().set_path(local.has_remote_child(), levels);
+        buffer.lock().set_path(local.has_remote_child(), levels);
         // The publisher may have waited for its first child.
-        line.acks.notify();
+        buffer.acks.notify();
     }
 
     /// Sets whether a child is deferred. On a live track, a deferred child is sent nothing while another child is behind.
@@ -316,8 +316,8 @@ impl Core {
         let feeding = self.tracks.get_mut(track).and_then(|local| local.feeds.get_mut(&(child, ticket)));
         if let Some(feeding) = feeding {
             feeding.deferred = deferred;
-            feeding.line.lock().set_deferred(feeding.reader, deferred);
-            feeding.line.announce(Instant::now());
+            feeding.buffer.lock().set_deferred(feeding.reader, deferred);
+            feeding.buffer.announce(Instant::now());
         }
     }
 

@@ -43,7 +43,7 @@ impl Core {
             return;
         }
         let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
-        if local.published.as_ref().is_some_and(|line| line.lock().weighed_bytes() != local.sampled.1) {
+        if local.published.as_ref().is_some_and(|buffer| buffer.lock().weighed_bytes() != local.sampled.1) {
             local.idle = None;
             self.sample_now(Instant::now());
         }
@@ -56,7 +56,7 @@ impl Core {
         let busy =
             self.tracks.iter_mut().filter(|(_, local)| local.idle.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
         let mut tracks: Vec<TrackTraffic> = Vec::new();
-        for (track, local) in busy.filter(|(_, local)| !has_many || local.shared.line().is_some()) {
+        for (track, local) in busy.filter(|(_, local)| !has_many || local.shared.buffer().is_some()) {
             tracks.push(local.sample(now, period, track, mesh.tree(track)));
             for (child, sent) in &local.sent {
                 sent.limit(mesh.rate_max_for(now, track, child));
@@ -83,13 +83,13 @@ impl LocalTrack {
     fn sample(&mut self, now: Instant, period: Duration, track: &TrackName, tree: Option<&Tree>) -> TrackTraffic {
         let (mut arrived, mut held) = (0, Duration::ZERO);
         let mut is_served = false;
-        if let Some(line) = self.shared.line() {
+        if let Some(buffer) = self.shared.buffer() {
             let (epoch, bytes, waited) = self.sampled;
-            let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
-            let mut state = line.lock();
+            let (before, waited_before) = if epoch == buffer.epoch { (bytes, waited) } else { Default::default() };
+            let mut state = buffer.lock();
             state.set_path(self.has_remote_child(), tree.map_or(0, Tree::height));
             state.set_hurried(tree.is_some_and(|tree| tree.load().is_unpaced()));
-            self.sampled = (line.epoch, state.weighed_bytes(), line.held.total(now));
+            self.sampled = (buffer.epoch, state.weighed_bytes(), buffer.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {
                 held = Duration::ZERO;
@@ -100,7 +100,7 @@ impl LocalTrack {
             // Wake the tasks that feed deferred (low-priority) children. Nothing else tells them that the other children
             // have caught up.
             if deferred {
-                line.announce(now);
+                buffer.announce(now);
             }
         }
         let remote = self.feeds.iter_mut().filter(|(_, feeding)| feeding.remote);

@@ -1,7 +1,7 @@
 //! The track state that is shared between this node's tasks.
 //!
-//! A [`Line`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
-//! for acknowledgements. Publishers, pulls, feeds and subscribers access the line directly; the core task never sees an
+//! A [`TrackBuffer`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
+//! for acknowledgements. Publishers, pulls, feeds and subscribers access the buffer directly; the core task never sees an
 //! object. A [`SharedTrack`] is a track across its epochs, with its local subscribers.
 
 use std::{
@@ -33,12 +33,12 @@ use crate::store::Ask;
 /// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {
     /// Notifies the child that `line` has new frames.
-    fn offer(&self, now: Instant, line: &Line);
+    fn offer(&self, now: Instant, buffer: &TrackBuffer);
 }
 
 /// One epoch of a track.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct TrackBuffer {
     pub(crate) epoch: u64,
     track: Mutex<Track>,
     taken_over: AtomicBool,
@@ -69,7 +69,7 @@ pub(crate) struct Line {
     pub(crate) held: Stopwatch,
 }
 
-impl Line {
+impl TrackBuffer {
     pub(crate) fn new(epoch: u64, track: Track) -> Self {
         Self {
             epoch,
@@ -185,7 +185,7 @@ impl Line {
     }
 }
 
-impl SharedLine for Line {
+impl SharedLine for TrackBuffer {
     fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -211,7 +211,7 @@ impl SharedLine for Line {
 
 #[derive(Debug, Default)]
 pub(crate) struct TrackState {
-    pub(crate) epochs: Epochs<Arc<Line>>,
+    pub(crate) epochs: Epochs<Arc<TrackBuffer>>,
     pub(crate) origin_lost: bool,
     pub(crate) is_closed: bool,
 }
@@ -221,7 +221,7 @@ pub(crate) struct TrackState {
 pub(crate) struct SharedTrack {
     pub(crate) name: TrackName,
     state: Mutex<TrackState>,
-    /// It has a lock of its own, because gaps are found while a line is locked.
+    /// It has a lock of its own, because gaps are found while a buffer is locked.
     losses: Mutex<Losses>,
     /// Notifies when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
     pub(crate) changed: EventCount,
@@ -236,7 +236,7 @@ impl SharedTrack {
         lock(&self.state)
     }
 
-    pub(crate) fn line(&self) -> Option<Arc<Line>> {
+    pub(crate) fn buffer(&self) -> Option<Arc<TrackBuffer>> {
         self.lock().epochs.line().cloned()
     }
 
@@ -256,50 +256,52 @@ impl SharedTrack {
         }
     }
 
-    /// Returns the line of `epoch`, creating it with `track` if needed. See [`Epochs::line_of`].
-    pub(crate) fn line_of(
+    /// Returns the buffer of `epoch`, creating it with `track` if needed. See [`Epochs::line_of`].
+    pub(crate) fn buffer_of(
         &self,
         now: Instant,
         epoch: u64,
         late: Late,
         track: impl FnOnce() -> Track,
-    ) -> Option<Arc<Line>> {
+    ) -> Option<Arc<TrackBuffer>> {
         let (mut state, mut begun) = (self.lock(), false);
         // Subscribers without a parent may still attach here. The core task detects when none are left.
         let awaited = state.epochs.is_young(now);
-        let line = || {
+        let buffer = || {
             begun = true;
             let mut track = track();
             track.set_awaited(awaited);
-            Arc::new(Line::new(epoch, track))
+            Arc::new(TrackBuffer::new(epoch, track))
         };
-        let line = state.epochs.line_of(now, epoch, late, line).cloned();
+        let buffer = state.epochs.line_of(now, epoch, late, buffer).cloned();
         if begun {
             self.on_begun(state);
         }
-        line
+        buffer
     }
 
     /// Makes `line` the track's current epoch, and notifies the subscribers. See [`Epochs::begin`].
-    pub(crate) fn begin(&self, now: Instant, line: &Arc<Line>) {
+    pub(crate) fn begin(&self, now: Instant, buffer: &Arc<TrackBuffer>) {
         let mut state = self.lock();
-        state.epochs.begin(now, Arc::clone(line));
+        state.epochs.begin(now, Arc::clone(buffer));
         self.on_begun(state);
     }
 
     /// As [`SharedTrack::begin`], for a publication that began `age` ago.
-    pub(crate) fn resume(&self, now: Instant, line: &Arc<Line>, age: Duration) {
+    pub(crate) fn resume(&self, now: Instant, buffer: &Arc<TrackBuffer>, age: Duration) {
         let mut state = self.lock();
-        state.epochs.resume(now, Arc::clone(line), age);
+        state.epochs.resume(now, Arc::clone(buffer), age);
         self.on_begun(state);
     }
 
     /// Restores an ended publication of this node that began `age` ago.
-    pub(crate) fn restore_ended(&self, now: Instant, line: &Arc<Line>, age: Duration) {
-        let end = line.lock().newest();
+    pub(crate) fn restore_ended(&self, now: Instant, buffer: &Arc<TrackBuffer>, age: Duration) {
+        let end = buffer.lock().newest();
         let mut state = self.lock();
-        state.epochs.follow(now, Publication { epoch: line.epoch, age, ended: true });
-        state.epochs.line_of(now, line.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(line));
+        state.epochs.follow(now, Publication { epoch: buffer.epoch, age, ended: true });
+        state
+            .epochs
+            .line_of(now, buffer.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(buffer));
         self.on_begun(state);
     }
 
