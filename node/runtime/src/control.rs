@@ -3,6 +3,8 @@
 //! A greeting is a 2-byte big-endian length and a [`Hello`] as CBOR; messages follow, each a 4-byte
 //! big-endian length and a [`Control`] as CBOR. No message is handled until both greetings have been exchanged.
 //! The greeting decides whether a peer is admitted.
+//!
+//! An *incarnation* is a number that grows with each start of a node.
 
 use std::{
     io,

@@ -1,4 +1,7 @@
 //! A local durable subscriber ([`Follower`]): a subscription that resumes from a position, and continues across publications.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). A track's *members* are the nodes that subscribe
+//! to it or relay it.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,4 +1,7 @@
 //! A local publisher's side of a track.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). A publisher's *store*, such as a log's files,
+//! can supply objects again that are no longer in memory.
 
 use std::{
     mem::DropGuard,

@@ -2,8 +2,8 @@
 //!
 //! A node joins the mesh through the first node that answers at a bootstrap address. Nodes that start together, or during
 //! a partition, can therefore end up in separate meshes. This task resolves the bootstrap addresses periodically. Each
-//! resolved address is a *seed*, and should be in the row of a known node (a *member*). If a seed is in no row, the task
-//! identifies the node at that address, and joins it unless it is a member. A load balancer's address is in no row. It is
+//! resolved address is a *seed*, and should be advertised by a known node (a *member*). If none advertises it, the task
+//! identifies the node at that address, and joins it unless it is a member. No node advertises a load balancer's address. It is
 //! therefore probed repeatedly, and eventually leads to each of the separate meshes.
 //!
 //! A mesh that is not split costs one name lookup per round and no connection.

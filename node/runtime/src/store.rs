@@ -1,5 +1,5 @@
-//! The node's side of a publisher's store, such as a log's files: requests the objects that readers need and the ring has
-//! evicted.
+//! The node's side of a publisher's store, such as a log's files: requests the objects that readers need and the track's
+//! ring buffer has evicted.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,7 @@
 //! A local subscriber's side of a track.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). The *ring* is the ring buffer that holds a
+//! track's recent objects.
 
 use std::{
     collections::VecDeque,

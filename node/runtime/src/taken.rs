@@ -1,8 +1,8 @@
-//! A zero-copy item that a local reader takes from a ring.
+//! A zero-copy item that a local reader takes from a track's ring buffer.
 
 use banyan_proto::Rope;
 
-/// The next item `T` of a reader. An object stays in the ring's memory, so that any number of slow readers cost no more than one.
+/// The next item `T` of a reader. An object stays in that buffer, so that any number of slow readers cost no more than one.
 #[derive(Debug)]
 pub enum Taken<T> {
     /// An object, with its id.

@@ -28,7 +28,7 @@ pub enum Start {
 }
 
 impl Start {
-    /// The same start for a reader of a ring.
+    /// The same start for a reader of a ring buffer.
     pub(crate) const fn in_ring(self) -> relay::Start {
         match self {
             Self::Latest => relay::Start::Latest,
@@ -81,7 +81,7 @@ pub enum Item {
     },
     /// The track is published again, or by another origin: ids start again.
     Epoch {
-        /// The new publishing epoch.
+        /// The number of the new publication, which grows when the publisher restarts.
         epoch: u64,
     },
     /// `true` if a live publisher was interrupted, the publisher's node is gone, or its source has paused. `false` when the track

@@ -1,6 +1,6 @@
 //! A process-wide cache of verified signatures.
 //!
-//! Each node verifies each op of the mesh once, which takes 50 µs. A test, benchmark or simulation may run hundreds of
+//! Each node verifies each signed gossip update once, which takes 50 µs. A test, benchmark or simulation may run hundreds of
 //! nodes in one process. Without the cache, such a process would spend most of its startup on verification. A process
 //! with a single node, the usual case, bypasses the cache.
 

@@ -1,4 +1,5 @@
-//! Selection of the addresses that a node advertises. A row has room for a few, and a machine may have dozens.
+//! Selection of the addresses that a node advertises. Its row (its entry in the gossiped peer table) has room for a
+//! few, and a machine may have dozens.
 //!
 //! Behind a port mapping, the useful address is not one of the machine's own. The user can configure that address.
 //! Otherwise peers report where they see this node. Such an *observed* address is advertised provisionally. In a

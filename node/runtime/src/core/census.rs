@@ -1,5 +1,5 @@
-//! Delays the reply to a status query until a census is complete. In a large mesh, the peer table alone does not show
-//! every node's position in the trees.
+//! Delays the reply to a status query until a census (a scatter-gather query to all nodes) is complete. In a large mesh,
+//! the gossiped peer table alone does not show every node's position in the trees.
 
 use std::time::Instant;
 

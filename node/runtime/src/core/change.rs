@@ -1,4 +1,6 @@
-//! Runtime reconfiguration: the requests that change a running node.
+//! Runtime reconfiguration: the calls that change a running node.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,6 @@
 //! Collects the facts for `banyan why` and `banyan doctor`.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::time::Instant;
 

@@ -1,4 +1,6 @@
 //! Turns events of the mesh into events for users, log lines and metrics.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::time::Instant;
 

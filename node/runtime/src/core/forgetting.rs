@@ -1,5 +1,7 @@
 //! Permanent removal of members: replicates and stores the [table](banyan_proto::mesh::Forgotten) of forgotten nodes, and applies
 //! it to this node. An entry of that table is a *verdict*.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::{
     collections::BTreeMap,

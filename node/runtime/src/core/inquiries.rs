@@ -1,4 +1,7 @@
 //! Inquiries (mesh-wide scatter-gather queries): starts this node's inquiries, and answers those of other nodes.
+//!
+//! An inquiry travels as a *census*, a flood over existing links whose replies return to the asker. An *epoch* is the number of
+//! a publication (one run of a track's publisher).
 
 use std::{
     collections::VecDeque,

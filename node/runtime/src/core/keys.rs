@@ -1,4 +1,6 @@
 //! Which members accept which mesh keys, so that a user can tell whether a key rotation is complete.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::{collections::BTreeMap, time::Instant};
 

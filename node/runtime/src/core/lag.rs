@@ -1,4 +1,7 @@
 //! Inquiries about the lag of a track's members. A user starts one, or an origin whose publisher stays blocked.
+//!
+//! An *inquiry* is a scatter-gather query to all nodes. A track's *members* are the nodes that subscribe to it or relay it. An
+//! *epoch* is the number of a publication (one run of a track's publisher).
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,6 @@
 //! The node's links: dialling, the greeting (handshake), and keeping exactly one link for each pair of nodes.
+//!
+//! A *link* is the connection that carries the control messages to a peer.
 
 use std::{
     sync::Arc,

@@ -4,6 +4,10 @@
 //! It never waits for a peer: control messages go into bounded queues, and objects bypass it (see [`super::data`]).
 //! When a queue is full, a gossip message is dropped, since anti-entropy repairs the loss. If an essential message does
 //! not fit, the link is closed.
+//!
+//! A *row* is one node's entry in the gossiped peer table. The *ring* is the ring buffer that holds a track's recent objects.
+//! An *inquiry* is a scatter-gather query to all nodes. A *census* is a scatter-gather query for what gossip omits in a large
+//! mesh.
 
 mod addresses;
 mod calls;

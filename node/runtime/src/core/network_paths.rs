@@ -1,4 +1,7 @@
 //! Migrates tracks and downloads when the host finds a better network path to a peer.
+//!
+//! A *pull* is the stream on which this node receives a track from its parent. A *row* is one node's entry in the gossiped peer
+//! table.
 
 use std::{
     collections::BTreeSet,

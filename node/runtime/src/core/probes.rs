@@ -2,7 +2,7 @@
 //!
 //! Probes use the control link, so they take the same path as other traffic. A missing link is dialled first. This module
 //! also answers the probes of peers. That costs little, because it dials back only the addresses in the requesting peer's
-//! own row.
+//! own row (its entry in the gossiped peer table).
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,7 @@
 //! Readiness of the node and its tracks: the state behind `wait`, the readiness probe and the node's problems.
+//!
+//! A *row* is one node's entry in the gossiped peer table. An *epoch* is the number of a publication (one run of a track's
+//! publisher).
 
 use std::{fmt, time::Instant};
 

@@ -1,5 +1,7 @@
 //! The membership history (*roster*): when each peer joined, died or left, and which peers are gone. The peer table drops a dead
 //! peer after 15 minutes and at a restart, and an operator who looks the next morning must still see that a node is missing.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

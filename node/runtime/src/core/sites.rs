@@ -1,4 +1,7 @@
 //! This node's site, the sites of its peers, and reports of narrow links (bottlenecks) between sites.
+//!
+//! A *site* is a group of nodes with no bottleneck between them, such as a building. A *row* is one node's entry in the
+//! gossiped peer table.
 
 use std::{
     collections::{BTreeMap, VecDeque},

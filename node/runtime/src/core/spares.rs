@@ -86,7 +86,7 @@ impl Core {
             return;
         }
         self.spares.next_check = Some(now + SPARES_TICK);
-        // A light track in a large mesh needs no spare stream. It opens its stream on the link, which takes one round trip.
+        // A low-rate track in a large mesh needs no spare stream. It opens its stream on the link, which takes one round trip.
         let dialling = self
             .mesh
             .trees()

@@ -3,6 +3,9 @@
 //! A [`TrackBuffer`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
 //! for acknowledgements. Publishers, pulls, feeds and subscribers access the buffer directly; the core task never sees an
 //! object. A [`SharedTrack`] is a track across its epochs, with its local subscribers.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). A *pull* receives a track from a parent, and a
+//! *feed* sends it to a child.
 
 use std::{
     fmt,

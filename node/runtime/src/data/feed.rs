@@ -1,4 +1,6 @@
-//! The parent's side of a data stream: feeds a child.
+//! The parent's side of a data stream: sends (*feeds*) a track to a child, and reads its acknowledgements.
+//!
+//! A child's *claim* makes its parent keep the objects of a reliable track that the child has not acknowledged.
 
 use std::{
     future::poll_fn,
@@ -31,7 +33,7 @@ use super::{
 
 /// A rate-limited child gets this many batches per second, so that each batch fits in the queue of a slow link.
 const PACED_BATCHES_PER_S: u64 = 40;
-/// The minimum size of such a batch: one packet. It also bounds the wait if a row claims an absurdly slow link.
+/// The minimum size of such a batch: one packet. It also bounds the wait if a peer advertises an absurdly slow link.
 const PACED_BYTES_MIN: u64 = 1_400;
 
 /// A child to be fed, registered as a reader of the buffer.

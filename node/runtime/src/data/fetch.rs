@@ -1,4 +1,4 @@
-//! The two ends of a stream that fetches kept objects; see [`Fetch`].
+//! The two ends of a stream that fetches retained objects from a node that has them (the *holder*); see [`Fetch`].
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,6 @@
 //! Reading frames from a data stream into shared memory blocks.
+//!
+//! The *ring* is the ring buffer that holds a track's recent objects.
 
 use std::{
     collections::VecDeque,

@@ -2,6 +2,9 @@
 //!
 //! The child opens the stream and sends the *opening*: a message with the track, its ticket and the start position. The
 //! parent responds with frames (see [`banyan_proto::relay::frame`]), which the child acknowledges.
+//!
+//! A *ticket* is the number that a parent issues when it accepts a child. A child's *claim* makes its parent keep the objects
+//! of a reliable track that the child has not acknowledged.
 
 pub(super) mod buffer;
 pub(super) mod event_count;

@@ -1,4 +1,7 @@
 //! The child's side of a data stream: pulls a track from a parent.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). A *seal* is the origin's signature over a group
+//! of objects. A child's *claim* makes its parent keep the objects of a reliable track that the child has not acknowledged.
 
 use std::{
     convert::Infallible,

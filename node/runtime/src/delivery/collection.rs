@@ -1,5 +1,8 @@
 //! The origin's side of delivery receipts. A *collection* repeats inquiries until the receivers of a publication have reached
 //! a goal or stopped making progress.
+//!
+//! An *inquiry* is a scatter-gather query to all nodes. An *epoch* is the number of a publication (one run of a track's
+//! publisher).
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},

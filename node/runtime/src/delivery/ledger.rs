@@ -1,5 +1,8 @@
 //! The receiver's side of delivery receipts. The *ledger* records how much of each publication each local subscriber has
 //! consumed. The records outlive the subscribers.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). An *inquiry* is a scatter-gather query to all
+//! nodes.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,6 @@
 //! Configuring and starting a node.
+//!
+//! A *row* is one node's entry in the gossiped peer table. An *incarnation* is a number that grows with each start of a node.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,6 @@
 //! The node's methods for feeds: tracks with retention, resumable publishers and durable subscribers.
+//!
+//! A track's *members* are the nodes that subscribe to it or relay it.
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
@@ -46,7 +48,7 @@ impl Node {
         self.core.call(|core| core.watch_prefix(prefix)).await
     }
 
-    /// An empty ring for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.
+    /// An empty ring buffer for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.
     pub async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
         let mut track = Track::new_resumed_origin(self.core.call(|core| core.track_config).await?, mode, first);
         track.set_keep(keep);

@@ -1,4 +1,7 @@
 //! Queries about the lag of a track's members.
+//!
+//! A track's *members* are the nodes that subscribe to it or relay it. An *epoch* is the number of a publication (one run of a
+//! track's publisher). A publisher's *store*, such as a log's files, can supply objects again that are no longer in memory.
 
 use banyan_gossip::TrackName;
 use banyan_proto::{mesh::Query, views::lag::Lag};

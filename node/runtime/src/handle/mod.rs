@@ -1,4 +1,4 @@
-//! The user's side of a node: its builder, and the [`Node`](node::Node) handle with its requests to the core task.
+//! The user's side of a node: its builder, and the [`Node`](node::Node) handle with its calls to the core task.
 
 pub(crate) mod admission;
 pub(crate) mod builder;

@@ -1,4 +1,7 @@
 //! The public handle of a node.
+//!
+//! A *row* is one node's entry in the gossiped peer table. A *census* is a scatter-gather query for what gossip omits in a
+//! large mesh.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,6 @@
 //! Waits for a condition of the node, such as a number of peers or a track.
+//!
+//! An *inquiry* is a scatter-gather query to all nodes.
 
 use std::{sync::Arc, time::Duration};
 

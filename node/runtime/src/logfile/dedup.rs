@@ -1,5 +1,7 @@
 //! Deduplication for an output file that has lost its checkpoint. The feed restarts at its oldest line, and the lines that the
 //! output already ends with are skipped.
+//!
+//! A *feed* is a track that outlives restarts, such as the lines of a log.
 
 use std::io;
 

@@ -118,7 +118,7 @@ pub(crate) enum Role {
     Copy,
 }
 
-/// Consecutive lines of one file.
+/// A run of consecutive published lines in one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stretch {
     /// The [`FileEntry::key`] of the file; 0 if no file has the lines.

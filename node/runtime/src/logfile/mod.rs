@@ -7,6 +7,8 @@
 //!
 //! Both are deterministic: the disk is behind [`Folder`], and time is an argument. Both identify a file by its content, because a
 //! rotation may rename, copy or compress it. Every call blocks.
+//!
+//! A *feed* is a track that outlives restarts, such as the lines of a log.
 
 mod checkpoint_file;
 mod dedup;

@@ -3,6 +3,8 @@
 //! A checkpoint in the position file ties a position in the track to a length of the output, and is written only when
 //! that much is on the disk. After a restart the output may be longer, and the feed delivers these lines again. They are compared
 //! instead of written.
+//!
+//! A *feed* is a track that outlives restarts, such as the lines of a log.
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! Deduplication after a fork: finds the lines that an output already has when a new publication repeats the old one's end.
+//! Deduplication after a fork, in which a publisher that was restored from a snapshot has reused the ids of lines. Finds the
+//! lines that an output already has when the next publication repeats the old one's end.
 
 use std::collections::HashSet;
 

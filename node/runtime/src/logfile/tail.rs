@@ -6,6 +6,9 @@
 //!
 //! A restore from a disk snapshot breaks that rule, and leaves no trace in the files. The node detects it by the durable
 //! subscribers' digests, and [`Tail::give_up`] goes back to the last line that they are known to have.
+//!
+//! The position is kept in the *journal*, which has an *entry* for each of the log's files. A *stretch* is a run of consecutive
+//! published lines in one file.
 
 use std::{
     collections::{BTreeMap, VecDeque},

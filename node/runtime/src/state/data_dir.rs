@@ -1,4 +1,6 @@
 //! A node's persistent state: its identity, its incarnation, the addresses of peers, and the ids of user events.
+//!
+//! An *incarnation* is a number that grows with each start of a node.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,6 @@
 //! The file `publications` of the data directory: an append-only log, with compaction, that holds the node's [`Register`].
+//!
+//! The register lists the node's publications by *epoch*, the number of one run of a track's publisher.
 
 use std::{
     io::{self, Write},

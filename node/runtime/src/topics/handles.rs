@@ -1,4 +1,6 @@
 //! Writing and reading topics from Rust programs.
+//!
+//! A writer's *epoch* is one run of its node.
 
 use std::{sync::Arc, time::Duration};
 

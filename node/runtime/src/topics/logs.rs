@@ -2,6 +2,8 @@
 //!
 //! Its [body](super::checksummed) has the node's id, the time of the stop, and the log of each epoch. An MQTT server saves the logs
 //! with its sessions instead.
+//!
+//! An *epoch* is one run of a writer's node.
 
 use std::{fs, path::Path, time::Duration};
 

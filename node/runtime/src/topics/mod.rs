@@ -2,6 +2,8 @@
 //!
 //! The state machine is behind one lock. Programs and stream tasks take that lock directly, so no message passes through the
 //! core task. The core only supplies rows and links (`core/subsystems/topics.rs`).
+//!
+//! A *row* is one node's entry in the gossiped peer table. A writer's *epoch* is one run of its node.
 
 mod checksummed;
 mod handles;

@@ -1,4 +1,6 @@
 //! A cache of the labels and tags of the peers that the topics remember, so that these can be named after their rows are gone.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::collections::BTreeMap;
 

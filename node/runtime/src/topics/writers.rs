@@ -2,6 +2,8 @@
 //!
 //! Its [body](super::checksummed) has the name of the mesh, the time of saving, the notes, the length of the file `values`
 //! at an orderly stop (else 0), and the [names](super::names).
+//!
+//! A writer's *epoch* is one run of its node.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,5 @@
-//! Upgrades circuits to direct links, by connection reversal (dialling back a peer that failed to dial this node) and retries.
+//! Upgrades circuits (relayed connections) to direct links, by connection reversal (dialling back a peer that failed to dial this
+//! node) and retries.
 
 use std::{sync::Arc, time::Duration};
 

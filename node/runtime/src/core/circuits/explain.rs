@@ -1,4 +1,4 @@
-//! Circuits in the explanations of `banyan why`.
+//! Adds circuits (connections that a *forwarder* relays) to the explanations of `banyan why`.
 
 use banyan_gossip::PeerId;
 use banyan_proto::{

@@ -1,4 +1,5 @@
-//! The forwarder's side of circuits.
+//! The relay's side of circuits (relayed connections). The *forwarder* copies the bytes between the *asker*, which has
+//! requested the circuit, and its *target*.
 
 use std::{collections::BTreeSet, io, sync::Arc};
 

@@ -1,8 +1,8 @@
-//! The asker's side of circuits: the search for a forwarder.
+//! The search for a forwarder: a peer that relays a connection (a *circuit*) to a *target* that this node cannot dial.
 //!
 //! The first round of a search only asks the linked peers, which is all that a dead target costs. If the target then
-//! refutes its suspicion, later rounds make links that may lead to it: from this node to further peers, and from a few
-//! linked peers to the target.
+//! shows by gossip that it is alive, later rounds make links that may lead to it: from this node to further peers, and from
+//! a few linked peers to the target.
 
 use std::{
     collections::{BTreeMap, VecDeque},

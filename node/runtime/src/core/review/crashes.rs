@@ -1,6 +1,8 @@
 //! Crash-loop detection: for this node from its file `members`, and for its peers from their rows.
 //!
 //! A supervisor restarts a node so soon that it is hardly ever seen dead.
+//!
+//! A peer's restart shows in its *incarnation*, a number that it gossips and that grows with each start.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! The core task's periodic health checks (*reviews*), which find problems with the node's membership and its tracks.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 pub(crate) mod crashes;
 pub(crate) mod mesh;

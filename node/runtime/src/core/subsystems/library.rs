@@ -1,4 +1,4 @@
-//! The library's interface to the mesh: rows, links, and incoming streams.
+//! The library's interface to the mesh: rows (the entries of the gossiped peer table), links, and incoming streams.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,4 +1,6 @@
 //! The interface of topics to the mesh: the peer table, links, and incoming streams.
+//!
+//! A *row* is one node's entry in the gossiped peer table.
 
 use std::{
     sync::Arc,

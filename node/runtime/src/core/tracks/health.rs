@@ -2,6 +2,8 @@
 //!
 //! A subscriber may wait for ever: for a first publication, after an end or a pause, or while the publisher's node is stopped.
 //! The errors are a publication that is interrupted or does not arrive, missing objects, and a stalled reader.
+//!
+//! A track's *members* are the nodes that subscribe to it or relay it.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,8 @@
 //! The history (retained objects) of the node's tracks: drives each track's [`Replica`], serves fetches, and reports missing
 //! objects.
+//!
+//! A track's *members* are the nodes that subscribe to it or relay it. An *epoch* is the number of a publication (one run of a
+//! track's publisher).
 
 use std::{
     sync::Arc,

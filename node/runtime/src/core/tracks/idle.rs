@@ -26,7 +26,7 @@ pub(super) struct IdleState {
 impl IdleState {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
     pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack) -> Self {
-        // Read the change counter before the buffer. If a new epoch begins in between, it then shows up as a change.
+        // Read the change counter before the buffer. If a publication begins in between, it then shows up as a change.
         let changes = shared.changed.count();
         let buffer = shared.buffer();
         let until =

@@ -1,4 +1,7 @@
 //! Lag measurement: this node's own progress in its tracks, and the members that hold up its publications.
+//!
+//! A track's *members* are the nodes that subscribe to it or relay it. An *inquiry* is a scatter-gather query to all nodes. An
+//! *epoch* is the number of a publication (one run of a track's publisher).
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,9 @@
 //! Periodic work on tracks: evicting old objects, reporting each ring's bounds to its tree, and closing unused tracks.
+//!
+//! The *ring* is the ring buffer that holds a track's recent objects. An *epoch* is the number of a publication (one run of a
+//! track's publisher). A track is *light* if it sends less than 16 kB/s to each child, and otherwise *heavy*. A track's
+//! *members* are the nodes that subscribe to it or relay it. A *pull* receives a track from a parent, and a *feed* sends it to
+//! a child.
 
 use std::{
     sync::Arc,

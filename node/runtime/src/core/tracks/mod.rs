@@ -1,4 +1,9 @@
 //! The tracks of the node: publishing and subscribing.
+//!
+//! An *epoch* is the number of a publication (one run of a track's publisher). The *ring* is the ring buffer that holds a
+//! track's recent objects. A track's *members* are the nodes that subscribe to it or relay it. A *pull* receives a track from a
+//! parent, and a *feed* sends it to a child. A publisher's *store*, such as a log's files, can supply objects again that are no
+//! longer in memory.
 
 pub(crate) mod health;
 mod history;
@@ -438,8 +443,8 @@ impl Core {
         Ok(Follower::new(shared, from, &self.ledger))
     }
 
-    /// Makes this node a member of `track`. The caller must add its
-    /// subscriber before the mesh's outputs are carried out, since a pull starts at the subscribers' position.
+    /// Makes this node a member of `track`. The caller must add its subscriber before the mesh's outputs are carried out,
+    /// since a pull starts at the subscribers' position.
     fn take_part(&mut self, track: &TrackName, wants_newest: bool) -> Result<Arc<SharedTrack>, NodeError> {
         if self.stopping {
             return Err(NodeError::Shutdown);

@@ -2,6 +2,9 @@
 //!
 //! A publication with a store is not over when its publisher stops, so its subscribers are checked until somebody publishes the
 //! track again.
+//!
+//! A publisher's *store*, such as a log's files, can supply objects again that are no longer in memory. An *epoch* is the
+//! number of a publication (one run of a track's publisher).
 
 use std::{
     collections::BTreeMap,

@@ -3,6 +3,8 @@
 //! After a minute, an ended publication is withdrawn. It then costs the mesh nothing, and later subscribers wait for the
 //! next publication. The origin keeps the newest object. If a subscriber wants that object, its node sends an inquiry to
 //! find the origin whose publication ended last. It then asks that origin to serve the publication again briefly.
+//!
+//! An *inquiry* is a scatter-gather query to all nodes. The *ring* is the ring buffer that holds a track's recent objects.
 
 use std::{
     collections::BTreeMap,

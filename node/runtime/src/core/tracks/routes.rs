@@ -1,4 +1,9 @@
 //! The data streams of tracks: from parents, and to children.
+//!
+//! A *pull* receives a track from a parent, and a *feed* sends it to a child. A *ticket* is the number that a parent issues
+//! when it accepts a child. An *epoch* is the number of a publication (one run of a track's publisher). A child's *claim* makes
+//! its parent keep the objects of a reliable track that the child has not acknowledged. A track is *light* if it sends less
+//! than 16 kB/s to each child, and otherwise *heavy*.
 
 use std::{
     sync::Arc,

@@ -1,4 +1,6 @@
 //! Samples the outgoing traffic to other machines. The mesh uses the samples to fit its trees to the uplink.
+//!
+//! A track is *light* if it sends less than 16 kB/s to each child, and otherwise *heavy*.
 
 use std::time::{Duration, Instant};
 

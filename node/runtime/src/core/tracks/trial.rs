@@ -3,6 +3,8 @@
 //! A parent whose data connection was lost in a firewall looks the same as one that withholds, since its link still
 //! answers. So the tree hears of the second parent's objects only after a round trip on that connection. If the round
 //! trip fails, the stream counts as closed, and the parent is neither reported nor excluded.
+//!
+//! Each stream has a *ticket*, the number that its parent issued when it accepted this node.
 
 use std::time::{Duration, Instant};
 

@@ -3,6 +3,8 @@
 //! That line may be a header that all files of the log have, so the content cannot tell these files apart. Two other facts can.
 //! Compressors and backups keep a file's modification time. And rotation keeps the order of the files: it deletes the oldest
 //! ones, and the unknown ones follow all known ones.
+//!
+//! A *part* is a file whose lines belong to the log, and an *entry* is the journal's record of one file.
 
 use std::io;
 

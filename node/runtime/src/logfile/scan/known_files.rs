@@ -1,4 +1,7 @@
 //! Matches each journal entry to its file: by inode, or else by content.
+//!
+//! A *part* is a file whose lines belong to the log, and an *entry* is the journal's record of one file. A *candidate* is a
+//! file on the disk.
 
 use std::{cmp::Reverse, io};
 

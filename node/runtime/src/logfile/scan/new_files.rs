@@ -1,4 +1,7 @@
 //! Classifies the files that have no journal entry: which belong to the log, and which of their lines are to be read.
+//!
+//! A *part* is a file whose lines belong to the log, and an *entry* is the journal's record of one file. A *candidate* is a
+//! file on the disk.
 
 use std::io;
 
