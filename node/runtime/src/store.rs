@@ -38,7 +38,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Replaces the former store of `line`.
+    /// Replaces the former store of `buffer`.
     pub(crate) fn attach(buffer: Arc<TrackBuffer>) -> Self {
         let (sender, asks) = mpsc::channel(64);
         buffer.set_store(sender);

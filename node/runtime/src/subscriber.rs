@@ -136,7 +136,7 @@ impl Subscriber {
         self.current.as_ref()?.0.lock().framing()
     }
 
-    /// The line that this subscriber reads.
+    /// The buffer that this subscriber reads.
     #[cfg(test)]
     pub(crate) fn buffer(&self) -> Option<Arc<TrackBuffer>> {
         self.place.shared.buffer()

@@ -1,7 +1,7 @@
 //! The track state that is shared between this node's tasks.
 //!
-//! A [`TrackBuffer`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
-//! for acknowledgements. Publishers, pulls, feeds and subscribers access the buffer directly; the core task never sees an
+//! A [`TrackBuffer`] is one epoch of a track: its ring buffer and readers behind a lock, with one notifier for new objects and
+//! one for acknowledgements. Publishers, pulls, feeds and subscribers access the buffer directly; the core task never sees an
 //! object. A [`SharedTrack`] is a track across its epochs, with its local subscribers.
 //!
 //! An *epoch* is the number of a publication (one run of a track's publisher). A *pull* receives a track from a parent, and a
@@ -35,7 +35,7 @@ use crate::store::Ask;
 
 /// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {
-    /// Notifies the child that `line` has new frames.
+    /// Notifies the child that `buffer` has new frames.
     fn offer(&self, now: Instant, buffer: &TrackBuffer);
 }
 
@@ -283,7 +283,7 @@ impl SharedTrack {
         buffer
     }
 
-    /// Makes `line` the track's current epoch, and notifies the subscribers. See [`Epochs::begin`].
+    /// Makes `buffer` the track's current epoch, and notifies the subscribers. See [`Epochs::begin`].
     pub(crate) fn begin(&self, now: Instant, buffer: &Arc<TrackBuffer>) {
         let mut state = self.lock();
         state.epochs.begin(now, Arc::clone(buffer));

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_ring_before_the_wait_ends_it_at_once() {
+    async fn a_notification_before_the_wait_ends_it_at_once() {
         let event = EventCount::default();
         let seen = event.count();
         event.notify();
@@ -67,22 +67,22 @@ mod tests {
         assert_eq!(event.waiting.load(Ordering::SeqCst), 0);
     }
 
-    /// Two tasks on two threads ring for each other, each only when it was rung for.
+    /// Two tasks on two threads notify each other, each only when it was notified.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn no_ring_is_missed() {
+    async fn no_notification_is_missed() {
         const ROUNDS: u64 = 20_000;
-        let bells = Arc::new([EventCount::default(), EventCount::default()]);
+        let events = Arc::new([EventCount::default(), EventCount::default()]);
         let play = |mine: usize| {
-            let bells = Arc::clone(&bells);
+            let events = Arc::clone(&events);
             tokio::spawn(async move {
                 for round in 0..ROUNDS {
-                    bells[1 - mine].notify();
-                    bells[mine].changed_since(round).await;
+                    events[1 - mine].notify();
+                    events[mine].changed_since(round).await;
                 }
             })
         };
         let both = async { tokio::join!(play(0), play(1)) };
-        let (a, b) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no ring is missed");
+        let (a, b) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no notification is missed");
         a.and(b).expect("both ended");
     }
 }

@@ -233,7 +233,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         self.parts.is_empty() && self.flushed
     }
 
-    /// Builds the next batch from `line`. Returns its size in bytes, and the feed's result.
+    /// Builds the next batch from `buffer`. Returns its size in bytes, and the feed's result.
     fn fill(&mut self, now: Instant, buffer: &TrackBuffer, budget_bytes: usize) -> (usize, Filled) {
         let Self { feed, batch, parts, pieces, sent, .. } = self;
         if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {

@@ -35,7 +35,7 @@ pub(crate) async fn fetch(
     }
 }
 
-/// Answers a fetch from `line`. If `yields` holds a rate limiter, live tracks get priority.
+/// Answers a fetch from `buffer`. If `yields` holds a rate limiter, live tracks get priority.
 pub(crate) async fn serve_fetch(
     buffer: &TrackBuffer,
     opening: &Opening,

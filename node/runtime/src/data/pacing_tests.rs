@@ -31,9 +31,9 @@ async fn fed(limit: Option<u64>) -> f64 {
     let (up, mut down) = tokio::io::duplex(2 * BYTES);
     let feeding = tokio::spawn(feed(child, up.compat(), Arc::default(), sent, SharedPace::new(Instant::now()), true));
     let began = tokio::time::Instant::now();
-    let (mut buffer, mut total) = (vec![0; BYTES], 0);
+    let (mut bytes, mut total) = (vec![0; BYTES], 0);
     while total < BYTES {
-        let read = down.read(&mut buffer).await.expect("the stream works");
+        let read = down.read(&mut bytes).await.expect("the stream works");
         assert!(read > 0, "the feed has ended");
         total += read;
     }

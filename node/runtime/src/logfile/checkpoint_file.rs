@@ -3,8 +3,9 @@
 //! The file has two slots of a fixed size, which are overwritten in turn. Each begins with a line `HASH NUMBER TRACK JSON`. The
 //! intact line with the greater number is the current checkpoint.
 //!
-//! A checkpoint may have an *attachment*, for what seldom changes. Its blocks follow the two slots, alternately for the one and the
-//! other, and are written only if they differ. The line has the attachment's hash, so a slot is valid only with its attachment.
+//! A checkpoint may have an *attachment*, for what seldom changes. Its blocks follow the two slots, alternately for the one
+//! and the other, and are written only if they differ. The line has the attachment's hash, so a slot is valid only with
+//! its attachment.
 
 use std::io;
 
@@ -112,8 +113,8 @@ impl<F: File> CheckpointFile<F> {
         Ok(())
     }
 
-    /// Writes a checkpoint, and waits until it is on the disk. The first one goes into the second slot, so the file's previous content
-    /// stays until that checkpoint is safe.
+    /// Writes a checkpoint, and waits until it is on the disk. The first one goes into the second slot, so the file's
+    /// previous content stays until that checkpoint is safe.
     pub(super) fn save(&mut self, checkpoint: &impl Serialize) -> io::Result<()> {
         self.save_with(checkpoint, Vec::new())
     }

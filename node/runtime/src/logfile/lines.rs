@@ -97,7 +97,8 @@ fn beginning(file: &mut impl File) -> io::Result<Fingerprint> {
     }
 }
 
-/// The fingerprints before and after the first line of a file, or after its first [`FINGERPRINT_BYTES`]; `None` if it has neither yet.
+/// The fingerprints before and after the first line of a file, or after its first [`FINGERPRINT_BYTES`]; `None` if it has
+/// neither yet.
 pub(super) fn first(file: &mut impl File) -> io::Result<Option<(Fingerprint, Fingerprint)>> {
     let start = beginning(file)?;
     let bytes = file.read_at(start.end(), FINGERPRINT_BYTES as usize)?;

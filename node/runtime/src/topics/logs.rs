@@ -1,7 +1,7 @@
 //! The file `topics-log`, which keeps a node's recent messages across a graceful restart. It is removed once it is read.
 //!
-//! Its [body](super::checksummed) has the node's id, the time of the stop, and the log of each epoch. An MQTT server saves the logs
-//! with its sessions instead.
+//! Its [body](super::checksummed) has the node's id, the time of the stop, and the log of each epoch. An MQTT server saves
+//! the logs with its sessions instead.
 //!
 //! An *epoch* is one run of a writer's node.
 

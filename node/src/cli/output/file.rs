@@ -68,8 +68,8 @@ impl FileTarget {
             io::ErrorKind::WouldBlock => in_use(&position),
             _ => cannot_use(&position, "a position file", &error),
         })?;
-        let open = if options.may_be_rotated { OutputFile::open } else { OutputFile::open_unrotated };
-        let mut file = open(folder, &name, checkpoint, track, options.has_lines).map_err(|error| {
+        let opened = OutputFile::open(folder, &name, checkpoint, track, options.has_lines, options.may_be_rotated);
+        let mut file = opened.map_err(|error| {
             cannot_use(path, &format!("an output with the position {}", position.display()), &error)
         })?;
         let mut start = file.position();
@@ -162,12 +162,13 @@ impl Target for FileTarget {
     }
 
     fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
-        result.and_then(|()| if self.file.is_checkpoint_outdated() { self.file.save_checkpoint() } else { Ok(()) }).map(|()| true).map_err(
-            |error| {
+        result
+            .and_then(|()| if self.file.is_checkpoint_outdated() { self.file.save_checkpoint() } else { Ok(()) })
+            .map(|()| true)
+            .map_err(|error| {
                 let message = format!("cannot write {}: {error}", self.path.display());
                 Failure::internal(message, "the next run resumes where the file ends")
-            },
-        )
+            })
     }
 }
 

@@ -45,7 +45,7 @@ impl IdleState {
     }
 }
 
-/// The total number of data and acknowledgement notifications on `line`.
+/// The total number of data and acknowledgement notifications on `buffer`.
 fn signals(buffer: Option<&TrackBuffer>) -> u64 {
     buffer.map_or(0, |buffer| buffer.data.count() + buffer.acks.count())
 }

@@ -197,7 +197,7 @@ impl LocalTrack {
         state.origin_lost || state.epochs.line().is_some() || is_overdue
     }
 
-    /// Makes `line` this node's publication.
+    /// Makes `buffer` this node's publication.
     fn set_published(&mut self, buffer: &Arc<TrackBuffer>, resumed: Option<Instant>, is_resumable: bool) {
         // Retention by size has no time limit, so such a publication is served until the next one.
         let kept_for = buffer.lock().keep().map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
@@ -338,7 +338,7 @@ impl Core {
         Ok(Publisher::new(track, buffer, sealer, self.receipt_collector.clone()).resumable(is_resumable))
     }
 
-    /// Lets a publisher with a store continue the publication `line`, which this node still has. Its readers notice nothing.
+    /// Lets a publisher with a store continue the publication `buffer`, which this node still has. Its readers notice nothing.
     fn readopt(
         &mut self,
         now: Instant,

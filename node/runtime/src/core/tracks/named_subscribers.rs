@@ -115,7 +115,7 @@ impl Followers {
         }
     }
 
-    /// The progress of the durable subscribers of `line`, including those that are expected to read it.
+    /// The progress of the durable subscribers of `buffer`, including those that are expected to read it.
     fn reached(&self, now: Instant, track: &TrackName, buffer: &TrackBuffer) -> Vec<Reached> {
         let mut reached = self.named.reached(now, track, buffer.epoch);
         if buffer.lock().is_stored() {
@@ -124,7 +124,7 @@ impl Followers {
         reached
     }
 
-    /// Tells the publication `line` which durable subscribers it must wait for.
+    /// Tells the publication `buffer` which durable subscribers it must wait for.
     fn set_needed(&self, now: Instant, track: &TrackName, buffer: &TrackBuffer) {
         let mut ring = buffer.lock();
         let needed = if ring.has_store() {
@@ -316,7 +316,7 @@ enum SubscriberHealth {
     Behind,
 }
 
-/// Assesses a durable subscriber that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
+/// Assesses a durable subscriber that lacks the objects of `buffer` from `next` on, and has made no progress for `idle`.
 fn judge(now: Instant, buffer: &TrackBuffer, next: u64, idle: Duration) -> SubscriberHealth {
     let track = buffer.lock();
     if track.keep().is_none() || next >= track.newest() && !buffer.is_unread() {
