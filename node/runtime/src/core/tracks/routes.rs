@@ -185,7 +185,7 @@ impl Core {
                     stream.drive();
                     let error = pull::pull(shared, config, wanted, stream, activity, left, report).await;
                     if error.is_lie() {
-                        let input = mesh::Input::ParentLied { track: name.clone(), peer: parent };
+                        let input = mesh::Input::ParentForged { track: name.clone(), peer: parent };
                         tasks.post(|core| core.mesh.handle_input(Instant::now(), input)).await;
                     }
                     error.to_string()
@@ -231,7 +231,8 @@ impl Core {
             pulling.replaced = None;
         }
         let now = Instant::now();
-        self.mesh.handle_input(now, mesh::Input::ParentOpened { track: track.clone(), peer, ticket });
+        self.mesh
+            .handle_input(now, mesh::Input::Tree(track.clone(), banyan_tree::Input::ParentOpened { peer, ticket }));
         // Peers may ask to become children at once, so the tree must know where the ring begins.
         self.maintain_track(now, track);
     }
