@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 pub use self::file::set_records_aside;
 use self::{exchange::Compared, file::Files};
-use super::{context::Context, error::LibraryError, exchange::Exchange, packages::now_ms};
+use super::{context::Context, error::LibraryError, exchange::Exchange};
 
 /// The owner of the table of transfer records.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct State {
 impl State {
     /// The state of a node that moves to another mesh now.
     fn after_move() -> Self {
-        Self { moved_at: Table::default().next_version(now_ms().max(0).unsigned_abs(), 0), ..Self::default() }
+        Self { moved_at: Table::default().next_version(banyan_system::now_ms(), 0), ..Self::default() }
     }
 }
 
@@ -73,7 +73,7 @@ impl Records {
 
     /// The version for this node's next record.
     pub(crate) fn next_version(&self) -> u64 {
-        self.state().table.next_version(now_ms().max(0).unsigned_abs(), fastrand::u16(..))
+        self.state().table.next_version(banyan_system::now_ms(), fastrand::u16(..))
     }
 
     /// Makes a record, without adding it to the table.

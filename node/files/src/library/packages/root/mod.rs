@@ -396,9 +396,9 @@ pub(crate) fn now_ns() -> i128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128)
 }
 
-/// The current Unix time in milliseconds.
+/// The current Unix time in milliseconds, signed as the times of transfers are.
 pub(crate) fn now_ms() -> i64 {
-    (now_ns() / 1_000_000) as i64
+    banyan_system::now_ms().cast_signed()
 }
 
 /// The current Unix time in seconds.
