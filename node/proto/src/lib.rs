@@ -28,7 +28,7 @@ pub use lag::{
 pub use relay::{
     allowance::Allowance,
     assembler::Rope,
-    epochs::SharedLine,
+    epochs::SharedBuffer,
     history,
     track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
 };

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Instant};
 use banyan_gossip::Label;
 use banyan_proto::{
     history::{self, Digest, Follow, Position},
-    relay::{Framing, epochs::PlaceId},
+    relay::{Framing, epochs::SubscriberId},
 };
 use banyan_system::now_ms;
 use bytes::Bytes;
@@ -102,7 +102,7 @@ impl Follower {
             FollowFrom::Position(position) => (Some(position), Start::Latest),
         };
         let follow = Follow::join(Instant::now(), now_ms(), &mut shared.lock().epochs, resumed_at, start.in_ring());
-        let account = ledger.open(Arc::clone(&shared), follow.place());
+        let account = ledger.open(Arc::clone(&shared), follow.id());
         account.set_follows();
         Self { shared, follow, account, resumed_at, reported_lost: false, is_passive: false }
     }
@@ -111,13 +111,13 @@ impl Follower {
     pub fn set_passive(&mut self) {
         self.is_passive = true;
         self.account.withdraw();
-        self.shared.lock().epochs.set_passive(self.follow.place());
+        self.shared.lock().epochs.set_passive(self.follow.id());
     }
 
     /// The framing by which the source of the last object was split, if it was a byte stream.
     #[must_use]
     pub fn framing(&self) -> Option<Framing> {
-        self.follow.line()?.lock().framing()
+        self.follow.buffer()?.lock().framing()
     }
 
     /// The position after the last item that was returned. A new durable subscriber that begins there gets each further object
@@ -135,7 +135,7 @@ impl Follower {
 
     /// How far the subscriber may fall behind the current publication before it skips; `None` if it never does.
     pub fn max_delay(&self) -> Option<std::time::Duration> {
-        self.follow.line()?.lock().max_delay()
+        self.follow.buffer()?.lock().max_delay()
     }
 
     /// The next item. Cancel-safe. Requesting an item marks the previous one as consumed.
@@ -153,11 +153,11 @@ impl Follower {
     pub async fn take_next(&mut self) -> Result<Taken<Followed>, NodeError> {
         loop {
             let changed = self.shared.changed.count();
-            let watched = self.follow.line().map(|buffer| (Arc::clone(buffer), buffer.data.count()));
+            let watched = self.follow.buffer().map(|buffer| (Arc::clone(buffer), buffer.data.count()));
             if let Some(followed) = self.take_ready()? {
                 return Ok(followed);
             }
-            match (self.follow.line(), watched) {
+            match (self.follow.buffer(), watched) {
                 (Some(buffer), Some((watched, data))) if Arc::ptr_eq(buffer, &watched) => tokio::select! {
                     () = buffer.data.changed_since(data) => {}
                     () = self.shared.changed.changed_since(changed) => {}
@@ -196,7 +196,7 @@ impl Follower {
     /// Gives the subscriber a name. The origin of a kept publication then remembers it while it is away: it shows the
     /// subscriber's lag, and raises a problem before the subscriber loses objects.
     pub fn set_name(&mut self, name: Label) {
-        self.shared.lock().epochs.set_name(self.follow.place(), name);
+        self.shared.lock().epochs.set_name(self.follow.id(), name);
         self.shared.changed.notify();
     }
 
@@ -207,7 +207,7 @@ impl Follower {
 
     /// A handle by which a named subscriber reports how far it has written.
     pub fn written_position(&self) -> WrittenPosition {
-        WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.place() }
+        WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.id() }
     }
 
     /// Confirms that the publication which has just ended has reached its final destination.
@@ -284,7 +284,7 @@ impl Follower {
 #[derive(Debug)]
 pub struct WrittenPosition {
     shared: Arc<SharedTrack>,
-    place: PlaceId,
+    place: SubscriberId,
 }
 
 impl WrittenPosition {

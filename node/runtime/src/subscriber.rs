@@ -12,7 +12,7 @@ use std::{
 
 use banyan_proto::relay::{
     Frame, Framing, Mode,
-    epochs::PlaceId,
+    epochs::SubscriberId,
     track::{Assembler, Read, ReaderId},
 };
 use futures::{Stream, stream};
@@ -97,12 +97,12 @@ pub struct Subscriber {
 #[derive(Debug)]
 struct Registration {
     shared: Arc<SharedTrack>,
-    id: PlaceId,
+    id: SubscriberId,
 }
 
 impl Subscriber {
     /// Creates a subscriber. Must be called within the node's runtime.
-    pub(crate) fn new(shared: Arc<SharedTrack>, place: PlaceId, ledger: &Arc<Ledger>) -> Self {
+    pub(crate) fn new(shared: Arc<SharedTrack>, place: SubscriberId, ledger: &Arc<Ledger>) -> Self {
         Self {
             account: ledger.open(Arc::clone(&shared), place),
             place: Registration { shared, id: place },

@@ -69,7 +69,7 @@ impl World {
             return;
         };
         let waiting = local.waiting.remove(&key);
-        let line = local.epochs.line().cloned();
+        let line = local.epochs.buffer().cloned();
         let matching = waiting.as_ref().zip(line).filter(|((_, opening), line)| opening.epoch == line.epoch);
         if let Some(((conn, opening), line)) = matching {
             let (conn, feed) = (*conn, Feed::answer(now, &mut line.lock(), opening));

@@ -3,7 +3,7 @@
 use banyan_gossip::TrackName;
 use banyan_proto::{
     history::{Follow, Followed, Position},
-    relay::{Start, epochs::PlaceId},
+    relay::{Start, epochs::SubscriberId},
 };
 
 use crate::{queue::MS, world::World};
@@ -16,7 +16,7 @@ impl World {
         track: &TrackName,
         position: Option<Position>,
         start: Start,
-    ) -> Option<PlaceId> {
+    ) -> Option<SubscriberId> {
         let now = self.instant();
         let wall_ms = self.now / MS;
         let mesh = &mut self.process(host)?.mesh;
@@ -24,7 +24,7 @@ impl World {
         self.local(host, track);
         let local = self.track(host, track)?;
         let follow = Follow::join(now, wall_ms, &mut local.epochs, position, start);
-        let place = follow.place();
+        let place = follow.id();
         local.followers.insert(place, follow);
         local.leaves_if_unneeded = true;
         self.after(host);
@@ -36,7 +36,7 @@ impl World {
         &mut self,
         host: u32,
         track: &TrackName,
-        place: PlaceId,
+        place: SubscriberId,
         count: usize,
     ) -> Vec<(Followed, Position)> {
         let now = self.instant();
@@ -56,7 +56,7 @@ impl World {
     }
 
     /// Removes a follower.
-    pub(crate) fn unfollow(&mut self, host: u32, track: &TrackName, place: PlaceId) -> Option<()> {
+    pub(crate) fn unfollow(&mut self, host: u32, track: &TrackName, place: SubscriberId) -> Option<()> {
         let now = self.instant();
         let local = self.track(host, track)?;
         local.followers.remove(&place)?.part(now, &mut local.epochs);

@@ -34,7 +34,7 @@ impl Line {
     }
 }
 
-impl epochs::Line for Line {
+impl epochs::Buffer for Line {
     fn epoch(&self) -> u64 {
         self.epoch
     }

@@ -18,7 +18,7 @@ use banyan_gossip::TrackName;
 use banyan_proto::{
     history::Follow,
     mesh::{Input, OrphanWatch},
-    relay::{Epochs, Opening, epochs::PlaceId},
+    relay::{Epochs, Opening, epochs::SubscriberId},
 };
 
 pub(crate) use self::{connections::DataConnections, resumable::Resumption};
@@ -37,7 +37,7 @@ use crate::{
 pub(crate) struct LocalTrack {
     epochs: Epochs<Line>,
     subscription: Option<Subscription>,
-    followers: BTreeMap<PlaceId, Follow<Line>>,
+    followers: BTreeMap<SubscriberId, Follow<Line>>,
     history: History,
     published: bool,
     /// Whether the host has had a follower, or has been an heir. It then gives the track up as soon as it is not needed.
@@ -74,7 +74,7 @@ impl LocalTrack {
 
     /// Whether nothing has come or gone since the last tick, and nobody is waited for.
     fn is_quiet(&self) -> bool {
-        self.epochs.line().is_none_or(|line| {
+        self.epochs.buffer().is_none_or(|line| {
             let (oldest, next, is_partial) = line.bounds();
             let track = line.lock();
             self.told == (line.epoch, oldest, next, is_partial) && track.has_consumed(next) && !track.is_awaited()
@@ -179,7 +179,7 @@ impl World {
         let Some(local) = process.tracks.get_mut(track) else {
             return;
         };
-        if let Some(line) = local.epochs.line() {
+        if let Some(line) = local.epochs.buffer() {
             let mut news = local.orphan_watch.update(now, &process.mesh, track, line.epoch, &mut line.lock());
             news |= line.lock().handle_timeout(now);
             let (epoch, (oldest, next, is_partial)) = (line.epoch, line.bounds());

@@ -38,7 +38,7 @@ impl World {
         let expected = self.mesh(host)?.may_be_awaited(track, epoch);
         let local = self.track(host, track)?;
         local.awaited_since = Some(now);
-        let mut ours = local.epochs.line()?.lock();
+        let mut ours = local.epochs.buffer()?.lock();
         ours.set_awaited(true);
         if expected {
             ours.expect_child(heard);
@@ -89,7 +89,7 @@ impl World {
     pub(super) fn line_with_room(&mut self, host: u32, track: &TrackName, length: usize) -> Option<Line> {
         let (now, virtual_now) = (self.instant(), self.now);
         let local = self.track(host, track).filter(|local| local.published)?;
-        let line = local.epochs.line()?.clone();
+        let line = local.epochs.buffer()?.clone();
         let may = line.lock().may_publish_at(now, length);
         local.sampled.held.set(virtual_now, !may);
         may.then_some(line)
@@ -118,6 +118,6 @@ impl World {
     }
 
     fn line(&self, host: u32, track: &TrackName) -> Option<&Line> {
-        self.hosts[host as usize].process.as_ref()?.tracks.get(track)?.epochs.line()
+        self.hosts[host as usize].process.as_ref()?.tracks.get(track)?.epochs.buffer()
     }
 }

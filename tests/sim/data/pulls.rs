@@ -164,7 +164,7 @@ impl World {
             return false;
         };
         let line = || Line::new(epoch, begin.track(TrackConfig::default(), Integrity::None));
-        let Some(line) = local.epochs.line_of(now, epoch, begin.late(), line) else {
+        let Some(line) = local.epochs.buffer_of(now, epoch, begin.late(), line) else {
             return false;
         };
         pulling.newest = Some(begin.newest);

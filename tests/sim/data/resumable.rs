@@ -38,7 +38,7 @@ impl World {
             .publish(now, track, Terms { mode, integrity: Integrity::None, framing: None })
             .ok()?;
         self.begin_publication(host, track, epoch, mode);
-        self.track(host, track)?.epochs.line()?.lock().set_keep(keep);
+        self.track(host, track)?.epochs.buffer()?.lock().set_keep(keep);
         self.after(host);
         Some(epoch)
     }
@@ -107,7 +107,7 @@ impl World {
     /// Ends a host's publication, at its end or as interrupted.
     pub(crate) fn end_publication(&mut self, host: u32, track: &TrackName, is_complete: bool) -> Option<()> {
         let now = self.instant();
-        let mut ours = self.track(host, track)?.epochs.line()?.lock();
+        let mut ours = self.track(host, track)?.epochs.buffer()?.lock();
         if is_complete {
             ours.finish();
         } else {
@@ -125,7 +125,7 @@ impl World {
         let place = &mut self.hosts[host as usize];
         let process = place.process.as_mut()?;
         let local = process.tracks.get_mut(track).filter(|local| local.published)?;
-        let line = local.epochs.line()?;
+        let line = local.epochs.buffer()?;
         let ours = line.lock();
         ours.end()?;
         place.register.note_end(track, line.epoch, &ours);

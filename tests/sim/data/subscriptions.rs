@@ -3,7 +3,7 @@
 use banyan_gossip::TrackName;
 use banyan_proto::relay::{
     Start,
-    epochs::PlaceId,
+    epochs::SubscriberId,
     frame::Frame,
     track::{Assembler, Read},
 };
@@ -13,7 +13,7 @@ use crate::world::World;
 /// A local subscriber.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    place: PlaceId,
+    place: SubscriberId,
     assembler: Assembler,
 }
 

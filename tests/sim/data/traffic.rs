@@ -65,7 +65,7 @@ impl World {
     pub(crate) fn weigh(&mut self, host: u32, track: &TrackName) -> Option<()> {
         self.mesh(host).filter(|mesh| mesh.weighs_before_join(track))?;
         let local = self.track(host, track)?;
-        let is_news = local.epochs.line()?.lock().weighed_bytes() != local.sampled.arrived.1;
+        let is_news = local.epochs.buffer()?.lock().weighed_bytes() != local.sampled.arrived.1;
         is_news.then(|| self.sample_now(host))
     }
 
@@ -101,7 +101,7 @@ impl World {
         let (levels, hurried) = tree.map_or((0, false), |tree| (tree.height(), tree.load().is_unpaced()));
         let LocalTrack { epochs, feeds, sampled, .. } = self.track(host, &track)?;
         let mut arrived = 0;
-        if let Some(line) = epochs.line() {
+        if let Some(line) = epochs.buffer() {
             let mut ours = line.lock();
             ours.set_path(!feeds.is_empty(), levels);
             ours.set_hurried(hurried);

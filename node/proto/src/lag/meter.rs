@@ -12,7 +12,7 @@ use banyan_gossip::sort;
 use super::{CLAIMS_MAX, Gauge, Pace, REPORT_AFTER, Timeline};
 use crate::relay::{
     Epochs, Mode, Track,
-    epochs::Line,
+    epochs::Buffer,
     ring::RingConfig,
     track::{Progress, ReaderId},
 };
@@ -111,10 +111,10 @@ fn backlog_age(now: Instant, track: &Track, subscriber: &Progress) -> Duration {
 
 impl Gauge {
     /// Adds the durable subscribers that do not read the current publication: they have finished it, or have not reached it.
-    pub fn count_followers<L: Line>(&mut self, epochs: &Epochs<L>) {
+    pub fn count_followers<B: Buffer>(&mut self, epochs: &Epochs<B>) {
         self.subscribers = self.subscribers.max(epochs.subscribers() as u64);
-        let Some(line) = epochs.line() else { return };
-        for (earlier, next) in epochs.archive.backlogs(line.epoch()) {
+        let Some(buffer) = epochs.buffer() else { return };
+        for (earlier, next) in epochs.archive.backlogs(buffer.epoch()) {
             self.earlier = self.earlier.max(earlier);
             self.consumed = self.consumed.min(next);
             self.catches_up |= earlier > 0 || next < self.received;

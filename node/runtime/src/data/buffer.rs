@@ -19,11 +19,11 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    SharedLine,
+    SharedBuffer,
     history::Losses,
     relay::{
         Epochs, Start, Track,
-        epochs::{Late, PlaceId, Publication},
+        epochs::{Late, Publication, SubscriberId},
         track::{ReaderId, ReaderKind, StoredObjects},
     },
 };
@@ -188,7 +188,7 @@ impl TrackBuffer {
     }
 }
 
-impl SharedLine for TrackBuffer {
+impl SharedBuffer for TrackBuffer {
     fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -240,11 +240,11 @@ impl SharedTrack {
     }
 
     pub(crate) fn buffer(&self) -> Option<Arc<TrackBuffer>> {
-        self.lock().epochs.line().cloned()
+        self.lock().epochs.buffer().cloned()
     }
 
     /// Adds a local subscriber. `latest` is the newest epoch that this node has heard of.
-    pub(crate) fn join(&self, now: Instant, from: crate::Start, latest: Option<u64>) -> PlaceId {
+    pub(crate) fn join(&self, now: Instant, from: crate::Start, latest: Option<u64>) -> SubscriberId {
         self.lock().epochs.join(now, from.in_ring(), latest)
     }
 
@@ -259,7 +259,7 @@ impl SharedTrack {
         }
     }
 
-    /// Returns the buffer of `epoch`, creating it with `track` if needed. See [`Epochs::line_of`].
+    /// Returns the buffer of `epoch`, creating it with `track` if needed. See [`Epochs::buffer_of`].
     pub(crate) fn buffer_of(
         &self,
         now: Instant,
@@ -276,7 +276,7 @@ impl SharedTrack {
             track.set_awaited(awaited);
             Arc::new(TrackBuffer::new(epoch, track))
         };
-        let buffer = state.epochs.line_of(now, epoch, late, buffer).cloned();
+        let buffer = state.epochs.buffer_of(now, epoch, late, buffer).cloned();
         if begun {
             self.on_begun(state);
         }
@@ -304,7 +304,7 @@ impl SharedTrack {
         state.epochs.follow(now, Publication { epoch: buffer.epoch, age, ended: true });
         state
             .epochs
-            .line_of(now, buffer.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(buffer));
+            .buffer_of(now, buffer.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(buffer));
         self.on_begun(state);
     }
 

@@ -16,7 +16,7 @@ use std::{
 use banyan_gossip::TrackName;
 use banyan_proto::{
     mesh::{Receipt, Subject},
-    relay::epochs::PlaceId,
+    relay::epochs::SubscriberId,
 };
 use banyan_system::lock;
 
@@ -43,7 +43,7 @@ struct LedgerState {
 #[derive(Debug)]
 struct Reading {
     shared: Arc<SharedTrack>,
-    place: PlaceId,
+    place: SubscriberId,
     joined: Instant,
     counts: Arc<Counts>,
     epoch: Option<u64>,
@@ -100,7 +100,7 @@ struct Record {
 
 impl Ledger {
     /// Opens the account of a new subscriber.
-    pub(crate) fn open(self: &Arc<Self>, shared: Arc<SharedTrack>, place: PlaceId) -> Account {
+    pub(crate) fn open(self: &Arc<Self>, shared: Arc<SharedTrack>, place: SubscriberId) -> Account {
         let (mut ledger, counts) = (lock(&self.0), Arc::<Counts>::default());
         ledger.next_id += 1;
         let (id, joined) = (ledger.next_id, Instant::now());
@@ -185,7 +185,7 @@ impl Reading {
     fn receipt(&self, subject: &Subject) -> Option<Receipt> {
         let (current, newest) = {
             let state = self.shared.lock();
-            (state.epochs.current(self.place).map(|(buffer, _)| Arc::clone(buffer)), state.epochs.line().cloned())
+            (state.epochs.current(self.place).map(|(buffer, _)| Arc::clone(buffer)), state.epochs.buffer().cloned())
         };
         let is_it = |buffer: &&Arc<TrackBuffer>| Some(buffer.epoch) == subject.epoch;
         let buffer = current.iter().chain(&newest).find(is_it);

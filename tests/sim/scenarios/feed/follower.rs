@@ -5,7 +5,7 @@ use std::fmt;
 use banyan_gossip::TrackName;
 use banyan_proto::{
     history::{Followed, Position},
-    relay::{Start, epochs::PlaceId},
+    relay::{Start, epochs::SubscriberId},
 };
 
 use super::{
@@ -20,7 +20,7 @@ pub(super) struct Follower {
     number: usize,
     pub(super) host: u32,
     /// The process of the host at which the follower reads, and the follower's id there.
-    session: Option<(u32, PlaceId)>,
+    session: Option<(u32, SubscriberId)>,
     stopped_until: Nanos,
     /// What the program stores, from its first object on.
     position: Option<Position>,

@@ -16,7 +16,7 @@ use crate::{
     mesh::{Mesh, explain::inspect},
     relay::{
         Epochs,
-        epochs::Line,
+        epochs::Buffer,
         history::{HistoryMessage, Taking},
     },
 };
@@ -26,13 +26,13 @@ const FAILURES_MAX: u32 = 3;
 
 impl Replica {
     /// Whether this node must stay a member, if it is not the origin.
-    pub fn is_needed<L: Line>(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>) -> bool {
+    pub fn is_needed<B: Buffer>(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epochs: &Epochs<B>) -> bool {
         if epochs.subscribers() > 0 || !self.givers.is_empty() || self.handover_state() == Some(HandoverState::Pending)
         {
             return true;
         }
         self.charge.retain(|end| {
-            let kept = epochs.stored(end.epoch()).and_then(|line| line.with(|track| track.kept_range(now)));
+            let kept = epochs.stored(end.epoch()).and_then(|buffer| buffer.with(|track| track.kept_range(now)));
             kept.is_some_and(|(first, _)| Some(first) < end.id())
         });
         if self.charge.is_empty() && !inspect::has_origin(mesh, name) {
@@ -42,13 +42,13 @@ impl Replica {
     }
 
     /// Keeps this node a member until the kept objects that it holds now have expired.
-    pub fn take_charge<L: Line>(&mut self, now: Instant, epochs: &Epochs<L>) {
-        self.charge = epochs.archive.kept_ends(now, epochs.line());
+    pub fn take_charge<B: Buffer>(&mut self, now: Instant, epochs: &Epochs<B>) {
+        self.charge = epochs.archive.kept_ends(now, epochs.buffer());
     }
 
     /// Begins to look for an heir of the kept objects, because the node stops.
-    pub fn begin_handover<L: Line>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<L>) {
-        let has_objects = !epochs.archive.kept_ends(now, epochs.line()).is_empty();
+    pub fn begin_handover<B: Buffer>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<B>) {
+        let has_objects = !epochs.archive.kept_ends(now, epochs.buffer()).is_empty();
         self.handover =
             Some(Handover::new(now, if has_objects { HandoverState::Pending } else { HandoverState::Done }));
         self.givers.clear();
@@ -71,12 +71,12 @@ impl Replica {
     }
 
     /// Answers a stopping peer that asks this node to be its heir.
-    pub(super) fn on_take<L: Line>(
+    pub(super) fn on_take<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
         giver: PeerId,
     ) -> Taking {
         let is_new = self.givers.remove(&giver).is_none();
@@ -97,12 +97,12 @@ impl Replica {
 
     /// Takes charge of the objects of each stopping peer (*giver*) once all are copied, and tells that peer that it may stop.
     /// Call it only when nothing is left to fetch.
-    pub(super) fn release_givers<L: Line>(
+    pub(super) fn release_givers<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
     ) {
         let Some(search) = &self.search else { return };
         let givers = self.givers.keys().copied();

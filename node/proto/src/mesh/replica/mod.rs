@@ -29,7 +29,7 @@ use self::{
 use super::{Control, Mesh, explain::inspect};
 use crate::relay::{
     Epochs, Track, TrackConfig,
-    epochs::{Line, YOUNG},
+    epochs::{Buffer, YOUNG},
     history::{Fetch, HistoryMessage, Holdings, Keep, Need, Position, Register, SubscriberReport, without},
 };
 
@@ -88,11 +88,11 @@ pub struct ReplicaStep {
 impl Replica {
     /// Loads this node's earlier publications of the track from its `register`, once. Call it before each message and each call
     /// of `advance`.
-    pub fn recall<L: Line>(
+    pub fn recall<B: Buffer>(
         &mut self,
         (now, wall_ms): (Instant, u64),
         mesh: &Mesh,
-        (name, epochs): (&TrackName, &mut Epochs<L>),
+        (name, epochs): (&TrackName, &mut Epochs<B>),
         register: &Register,
     ) {
         // Without another origin, the last publication of a node that has just started may be about to be resumed.
@@ -104,11 +104,11 @@ impl Replica {
     }
 
     /// Handles a message from the linked peer `from`. Advance the replica and wake the durable subscribers afterwards.
-    pub fn on_message<L: Line>(
+    pub fn on_message<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,
-        (name, epochs): (&TrackName, &mut Epochs<L>),
+        (name, epochs): (&TrackName, &mut Epochs<B>),
         from: PeerId,
         message: HistoryMessage,
     ) {
@@ -124,7 +124,7 @@ impl Replica {
             HistoryMessage::Ask => {
                 let mut holdings = Holdings::default();
                 if mesh.may_read_history(name, &from) {
-                    holdings = epochs.archive.holdings(now, epochs.line());
+                    holdings = epochs.archive.holdings(now, epochs.buffer());
                 }
                 mesh.send_history(from, name, HistoryMessage::Holdings(holdings));
             }
@@ -143,9 +143,9 @@ impl Replica {
                     if Some(held.epoch) == running {
                         // The answer may arrive before the parent's `Keep` message.
                         self.promised = Some((held.epoch, keep));
-                    } else if let Some(line) = epochs.stored(held.epoch) {
+                    } else if let Some(buffer) = epochs.stored(held.epoch) {
                         // A publication can be over before this node has learned its retention from a parent.
-                        line.with(|track| {
+                        buffer.with(|track| {
                             if track.keep().is_none() {
                                 track.set_keep(Some(keep));
                             }
@@ -168,12 +168,12 @@ impl Replica {
     }
 
     /// Does the work that is due. Call it several times a second, and after each message and fetch.
-    pub fn advance<L: Line>(
+    pub fn advance<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,
         name: &TrackName,
-        epochs: &mut Epochs<L>,
+        epochs: &mut Epochs<B>,
     ) -> ReplicaStep {
         let is_handing_over = self.advance_handovers(now, mesh, name);
         self.send_due_reports(now, mesh, name, epochs);
@@ -182,25 +182,25 @@ impl Replica {
         step
     }
 
-    fn advance_search<L: Line>(
+    fn advance_search<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,
         name: &TrackName,
-        epochs: &mut Epochs<L>,
+        epochs: &mut Epochs<B>,
     ) -> ReplicaStep {
         let is_current_kept = self.spread_keep(mesh, name, epochs);
         let is_kept = is_current_kept || self.is_offered;
         let live = live_epoch(mesh, name);
         let has_news = std::mem::replace(&mut epochs.archive.live, live) != live;
         let mut waits = epochs.archive.waits();
-        let has_ended = epochs.line().is_some_and(|line| line.with(|track| track.end().is_some()));
+        let has_ended = epochs.buffer().is_some_and(|buffer| buffer.with(|track| track.end().is_some()));
         if inspect::has_origin(mesh, name) && !has_ended {
             // Newer objects arrive through the tree. The tree of an ended publication may hide a later one with a smaller epoch.
             waits.retain(|(need, _)| *need > Need::Newer);
         }
         let need = waits.iter().map(|(need, _)| *need).max();
-        let epoch = epochs.line().map(Line::epoch);
+        let epoch = epochs.buffer().map(Buffer::epoch);
         // An origin that was frozen or cut off must learn whether another publication has begun since its own.
         if is_current_kept && live == epoch && mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin) {
             let greatest = mesh.table().publications(name).next_back().map_or(0, |(epoch, ..)| epoch);
@@ -214,7 +214,7 @@ impl Replica {
         // Objects in a publisher's store need no copy. The publisher's own node still searches, in order to learn of a later
         // publication.
         let needs_no_copy =
-            epochs.line().is_some_and(|line| line.with(|track| track.is_stored() && !track.is_origin()));
+            epochs.buffer().is_some_and(|buffer| buffer.with(|track| track.is_stored() && !track.is_origin()));
         let must_copy = is_heir || is_kept && !needs_no_copy && self.copied != Some(epoch);
         if self.search.as_ref().is_some_and(|search| search.horizon.map(|horizon| horizon.epoch()) != epoch) {
             self.search = None;
@@ -305,11 +305,11 @@ impl Replica {
 
     /// Applies the retention to the current ring buffer, and tells the children. Returns whether the current publication has a
     /// retention.
-    fn spread_keep<L: Line>(&mut self, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<L>) -> bool {
-        let Some(line) = epochs.line() else { return false };
-        let promised = self.promised.take_if(|(epoch, _)| *epoch == line.epoch());
+    fn spread_keep<B: Buffer>(&mut self, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<B>) -> bool {
+        let Some(buffer) = epochs.buffer() else { return false };
+        let promised = self.promised.take_if(|(epoch, _)| *epoch == buffer.epoch());
         let is_origin = mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin);
-        let keep = line.with(|track| {
+        let keep = buffer.with(|track| {
             if let (Some((_, keep)), None, false) = (promised, track.keep(), is_origin) {
                 track.set_keep(Some(keep));
             }
@@ -318,7 +318,7 @@ impl Replica {
         let Some(keep) = keep else { return false };
         let children: BTreeSet<(PeerId, u64)> = mesh.tree(name).into_iter().flat_map(Tree::children).collect();
         for (child, _) in children.difference(&self.told) {
-            mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), keep));
+            mesh.send_history(*child, name, HistoryMessage::Keep(buffer.epoch(), keep));
         }
         self.told = children;
         // A child that is not linked is told later.
@@ -326,14 +326,14 @@ impl Replica {
         true
     }
 
-    /// Stores the result of a fetch. `new_line` creates the state of a publication of which this node has no ring buffer.
+    /// Stores the result of a fetch. `new_buffer` creates the state of a publication of which this node has no ring buffer.
     /// Afterwards, call `advance` and wake the readers.
-    pub fn on_fetched<L: Line>(
+    pub fn on_fetched<B: Buffer>(
         &mut self,
         now: Instant,
-        epochs: &mut Epochs<L>,
+        epochs: &mut Epochs<B>,
         fetch: Fetch,
-        (config, new_line): (TrackConfig, impl FnOnce(u64, Track) -> L),
+        (config, new_buffer): (TrackConfig, impl FnOnce(u64, Track) -> B),
     ) {
         self.is_fetching = false;
         let Some(search) = &mut self.search else { return };
@@ -361,11 +361,11 @@ impl Replica {
             let mut track = Track::new(config, held.mode, first.id);
             track.set_keep(held.keep);
             track.set_framing(held.framing);
-            epochs.archive.store(new_line(held.epoch, track));
+            epochs.archive.store(new_buffer(held.epoch, track));
         }
         epochs.set_wanted(first_wanted(&epochs.archive.waits()));
-        if let Some(line) = epochs.stored(held.epoch) {
-            line.with(|track| track.fill(now, &chunks, held));
+        if let Some(buffer) = epochs.stored(held.epoch) {
+            buffer.with(|track| track.fill(now, &chunks, held));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     mesh::Mesh,
     relay::{
         Epochs,
-        epochs::Line,
+        epochs::Buffer,
         history::{HistoryMessage, Position, SubscriberReport},
     },
 };
@@ -42,12 +42,12 @@ impl Replica {
     }
 
     /// Reports the positions of the local named subscribers that are due.
-    pub(super) fn send_due_reports<L: Line>(
+    pub(super) fn send_due_reports<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &mut Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
     ) {
         self.reports.takers.retain(|peer| mesh.links.link(peer).is_some());
         let reports = epochs.named_reports();
@@ -90,8 +90,8 @@ impl Replica {
     }
 }
 
-fn is_far<L: Line>(epochs: &Epochs<L>, from: Position, to: Position) -> bool {
-    let (Some(line), Some(first), Some(next)) = (epochs.stored(to.epoch()), from.id(), to.id()) else { return true };
-    let bytes = line.with(|track| track.ring().bytes_from(first).saturating_sub(track.ring().bytes_from(next)));
+fn is_far<B: Buffer>(epochs: &Epochs<B>, from: Position, to: Position) -> bool {
+    let (Some(buffer), Some(first), Some(next)) = (epochs.stored(to.epoch()), from.id(), to.id()) else { return true };
+    let bytes = buffer.with(|track| track.ring().bytes_from(first).saturating_sub(track.ring().bytes_from(next)));
     from.epoch() != to.epoch() || bytes >= ADVANCE_BYTES
 }

@@ -12,7 +12,7 @@ use crate::{
     mesh::{Mesh, explain::inspect},
     relay::{
         Epochs, Integrity,
-        epochs::Line,
+        epochs::Buffer,
         history::{Fetch, HistoryMessage, Holdings, Need, Position, without},
     },
 };
@@ -87,8 +87,9 @@ impl Member {
 }
 
 impl Search {
-    pub(super) fn new<L: Line>(now: Instant, epochs: &Epochs<L>) -> Self {
-        let horizon = epochs.line().map(|line| Position::new(line.epoch(), line.with(|track| track.ring().next().id)));
+    pub(super) fn new<B: Buffer>(now: Instant, epochs: &Epochs<B>) -> Self {
+        let horizon =
+            epochs.buffer().map(|buffer| Position::new(buffer.epoch(), buffer.with(|track| track.ring().next().id)));
         Self {
             began: now,
             horizon,
@@ -103,12 +104,12 @@ impl Search {
     /// members are added only to fill a hole; in a small mesh the origin is added in any case. If a subscriber waits outside the
     /// running publication, the other linked peers come last: one may have published the track before its restart, or be about to
     /// rejoin it.
-    pub(super) fn add_members<L: Line>(
+    pub(super) fn add_members<B: Buffer>(
         &mut self,
         now: Instant,
         mesh: &Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
         reach: Reach,
     ) -> bool {
         let count = match reach {
@@ -172,11 +173,11 @@ impl Search {
 
     /// The fetch for the earliest objects that a member holds and this node lacks, among those of `scope`. Of several holders,
     /// the one with the fewest children is chosen: a load on its uplink delays the fewest nodes.
-    pub(super) fn next_fetch<L: Line>(
+    pub(super) fn next_fetch<B: Buffer>(
         &self,
         mesh: &mut Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
         scope: Scope,
     ) -> Option<Fetch> {
         let running = running_epoch(mesh, name);
@@ -198,7 +199,7 @@ impl Search {
                     _ => continue,
                 };
                 let spans = own.entry(held.epoch).or_insert_with(|| match epochs.stored(held.epoch) {
-                    Some(line) => line.with(|track| track.spans()),
+                    Some(buffer) => buffer.with(|track| track.spans()),
                     None => Vec::new(),
                 });
                 let offered = held.spans.iter().map(|(from, to)| (first.max(*from), end.min(*to)));
@@ -219,22 +220,22 @@ impl Search {
 
     /// The member that has the store of the publication at `at`, and what it may have of the hole there. A store can hold
     /// more than any ring buffer, so nothing beyond that hole is fetched.
-    fn store_offer<L: Line>(&self, epochs: &Epochs<L>, at: Position) -> Option<(PeerId, Option<(u64, u64)>)> {
+    fn store_offer<B: Buffer>(&self, epochs: &Epochs<B>, at: Position) -> Option<(PeerId, Option<(u64, u64)>)> {
         let id = at.id()?;
         let (holder, (_, stored)) = self.members.iter().find_map(|(peer, member)| {
             Some((*peer, member.holdings.as_ref()?.0.iter().find(|held| held.epoch == at.epoch())?.in_store?))
         })?;
         let ring = epochs.stored(at.epoch());
-        let end = ring.and_then(|line| line.with(|track| track.first_held(id))).unwrap_or(stored).min(stored);
+        let end = ring.and_then(|buffer| buffer.with(|track| track.first_held(id))).unwrap_or(stored).min(stored);
         let lacking = self.not_in_store.iter().filter(|(epoch, _)| *epoch == at.epoch()).map(|(_, range)| *range);
         Some((holder, without((id, end), lacking).first().copied()))
     }
 
     /// Whether a durable subscriber must wait at the hole `at` until the publisher's store has been heard. That may take days,
     /// but the objects would otherwise be given up while their files exist.
-    fn awaits_store<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, at: Position) -> bool {
-        let is_elsewhere = epochs.stored(at.epoch()).is_some_and(|line| {
-            line.with(|track| {
+    fn awaits_store<B: Buffer>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<B>, at: Position) -> bool {
+        let is_elsewhere = epochs.stored(at.epoch()).is_some_and(|buffer| {
+            buffer.with(|track| {
                 let is_lacking = at.id().is_some_and(|id| track.lacks(id));
                 is_lacking && track.keep().is_some_and(|keep| keep.is_served()) && !track.has_store()
             })
@@ -246,12 +247,12 @@ impl Search {
     }
 
     /// Whether the search may end, because no further member can help: with a durable subscriber's `wait`, or else with a copy.
-    pub(super) fn may_end<L: Line>(
+    pub(super) fn may_end<B: Buffer>(
         &self,
         now: Instant,
         mesh: &Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
         wait: Option<(Need, Position)>,
     ) -> bool {
         let state = mesh.tree(name).map(Tree::state);
@@ -273,12 +274,12 @@ impl Search {
 
     /// Whether a member that has not answered may hold what a durable subscriber is about to give up. A member that has left has
     /// handed its objects over, and one that has been dead for long is not expected back.
-    pub(super) fn awaits_holder<L: Line>(
+    pub(super) fn awaits_holder<B: Buffer>(
         &self,
         now: Instant,
         mesh: &Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
         (need, at): (Need, Position),
     ) -> bool {
         if need == Need::Hole && self.awaits_store(mesh, name, epochs, at) {
@@ -325,15 +326,21 @@ impl Search {
 
     /// Whether this node has all that `peer` has offered, given that nothing is left to fetch. The newest objects of a running
     /// publication are not fetched: the tree brings them.
-    pub(super) fn has_all_of<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, peer: &PeerId) -> bool {
+    pub(super) fn has_all_of<B: Buffer>(
+        &self,
+        mesh: &Mesh,
+        name: &TrackName,
+        epochs: &Epochs<B>,
+        peer: &PeerId,
+    ) -> bool {
         let Some(holdings) = self.members.get(peer).and_then(|member| member.holdings.as_ref()) else { return false };
         let Some(running) = running_epoch(mesh, name) else { return !inspect::has_origin(mesh, name) };
         let Some(held) = holdings.0.iter().find(|held| held.epoch == running && held.keep.is_some()) else {
             return true;
         };
-        match epochs.line() {
-            Some(line) if line.epoch() == running => {
-                let own = line.with(|track| track.extent());
+        match epochs.buffer() {
+            Some(buffer) if buffer.epoch() == running => {
+                let own = buffer.with(|track| track.extent());
                 own.next >= held.extent.next && (own.ending.is_some() || held.extent.ending.is_none())
             }
             _ => false,
@@ -342,7 +349,7 @@ impl Search {
 
     /// Whether the origin of `epoch` has reported what it holds, or cannot do so. A restarted origin gets the retained objects
     /// back from its publisher, so a hole is not declared a gap before the origin has answered.
-    fn has_heard_origin<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> bool {
+    fn has_heard_origin<B: Buffer>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<B>, epoch: u64) -> bool {
         let Some(tree) = mesh.tree(name) else { return false };
         let Some(origin) = tree.source().filter(|source| source.epoch == epoch).map(|source| source.origin) else {
             return false;
@@ -358,12 +365,12 @@ impl Search {
     }
 
     /// When the origin of `epoch` was asked, and the id of its next object by its answer.
-    pub(super) fn origin_next<L: Line>(
+    pub(super) fn origin_next<B: Buffer>(
         &self,
         now: Instant,
         mesh: &Mesh,
         name: &TrackName,
-        epochs: &Epochs<L>,
+        epochs: &Epochs<B>,
         epoch: u64,
     ) -> Option<(Instant, u64)> {
         let source = mesh.tree(name)?.source()?;
@@ -380,16 +387,22 @@ impl Search {
     }
 
     /// The id below which this search has found every object of the publication at `at`.
-    pub(super) fn searched_to<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, at: Position) -> u64 {
+    pub(super) fn searched_to<B: Buffer>(
+        &self,
+        mesh: &Mesh,
+        name: &TrackName,
+        epochs: &Epochs<B>,
+        at: Position,
+    ) -> u64 {
         let epoch = at.epoch();
         // A store was asked only about this hole.
-        let hole_end = epochs.stored(epoch).zip(at.id()).and_then(|(line, id)| {
-            line.with(|track| track.first_held(id).filter(|_| track.keep().is_some_and(|keep| keep.is_served())))
+        let hole_end = epochs.stored(epoch).zip(at.id()).and_then(|(buffer, id)| {
+            buffer.with(|track| track.first_held(id).filter(|_| track.keep().is_some_and(|keep| keep.is_served())))
         });
         self.horizon_of(mesh, name, epochs, epoch).min(hole_end.unwrap_or(u64::MAX))
     }
 
-    fn horizon_of<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> u64 {
+    fn horizon_of<B: Buffer>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<B>, epoch: u64) -> u64 {
         match self.horizon {
             _ if running_epoch(mesh, name) != Some(epoch) => epochs.archive.extent(epoch, epochs.stored(epoch)).next,
             Some(horizon) if horizon.epoch() == epoch => horizon.id().unwrap_or(0),
@@ -413,7 +426,7 @@ fn has_met_former_peer(mesh: &Mesh) -> bool {
 }
 
 /// Whether the publication `epoch` is running, or may be resumed.
-fn may_go_on<L: Line>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> bool {
+fn may_go_on<B: Buffer>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<B>, epoch: u64) -> bool {
     let has_ended = epochs.archive.extent(epoch, epochs.stored(epoch)).ending.is_some();
     !has_ended && !epochs.archive.is_superseded(epoch, running_epoch(mesh, name))
 }
@@ -428,9 +441,9 @@ pub(super) fn running_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
 
 /// Whether this node takes history from `peer`. Members of an unsigned publication trust each other. While this node has
 /// no publication that is known to be unsigned, it trusts only peers that may publish the track themselves.
-pub(super) fn is_trusted<L: Line>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, peer: &PeerId) -> bool {
-    match epochs.line() {
-        Some(line) => line.with(|track| track.integrity() == Integrity::None) && mesh.may_read_history(name, peer),
+pub(super) fn is_trusted<B: Buffer>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<B>, peer: &PeerId) -> bool {
+    match epochs.buffer() {
+        Some(buffer) => buffer.with(|track| track.integrity() == Integrity::None) && mesh.may_read_history(name, peer),
         None => mesh.allows(Right::Publish, name, peer),
     }
 }

@@ -19,7 +19,7 @@ use std::{
 
 use banyan_gossip::Label;
 
-pub use self::shared::SharedLine;
+pub use self::shared::SharedBuffer;
 use super::{
     Mode, Start, Track,
     history::{Archive, Digest, Position, SubscriberReport},
@@ -38,8 +38,8 @@ pub const YOUNG: Duration = Duration::from_secs(5);
 /// a subscriber that has not joined yet.
 pub(crate) const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A shared handle to the state (the [`Track`]) of one epoch of a track.
-pub trait Line: Clone {
+/// A shared handle to the ring buffer and readers (the [`Track`]) of one epoch of a track.
+pub trait Buffer: Clone {
     /// The epoch.
     fn epoch(&self) -> u64;
     /// Calls `act` with the epoch's track.
@@ -76,29 +76,29 @@ pub struct Late {
 
 /// The id of a local subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PlaceId(u64);
+pub struct SubscriberId(u64);
 
 /// A local subscriber.
 #[derive(Debug)]
-struct LocalSubscriber<L> {
+struct LocalSubscriber<B> {
     wants: Start,
     joined: Instant,
     /// The epochs that the subscriber has yet to read, the current one first.
-    lines: VecDeque<(L, ReaderId)>,
+    buffers: VecDeque<(B, ReaderId)>,
     /// The number of epochs that the subscriber did not read to their end.
     cut_short: u64,
-    /// Whether the subscriber is a durable subscriber with a position. It opens its own readers. `lines` then only holds the
+    /// Whether the subscriber is a durable subscriber with a position. It opens its own readers. `buffers` then only holds the
     /// beginnings of new publications for it.
     has_position: bool,
     /// Whether its readers are [passive](Track::set_passive).
     is_passive: bool,
 }
 
-impl<L: Line> LocalSubscriber<L> {
-    fn open(&self, now: Instant, line: &L, start: Start) -> ReaderId {
-        let reader = line.open(now, start);
+impl<B: Buffer> LocalSubscriber<B> {
+    fn open(&self, now: Instant, buffer: &B, start: Start) -> ReaderId {
+        let reader = buffer.open(now, start);
         if self.is_passive {
-            line.with(|track| track.set_passive(reader));
+            buffer.with(|track| track.set_passive(reader));
         }
         reader
     }
@@ -115,9 +115,9 @@ struct Named {
 
 /// The epochs of a track at one node.
 #[derive(Debug)]
-pub struct Epochs<L> {
-    line: Option<L>,
-    /// The number of times that `line` was set. An epoch that becomes the current one gets a new ring.
+pub struct Epochs<B> {
+    buffer: Option<B>,
+    /// The number of times that `buffer` was set. An epoch that becomes the current one gets a new ring.
     pub(crate) generation: u64,
     /// The publication that the tree follows, and when its age was reported. No other epoch gets a ring.
     following: Option<(Publication, Instant)>,
@@ -125,42 +125,42 @@ pub struct Epochs<L> {
     skips_beginning: bool,
     /// Whether durable subscribers can fetch from other members the objects that the next pull does not deliver.
     may_fetch: bool,
-    pub(crate) archive: Archive<L>,
+    pub(crate) archive: Archive<B>,
     /// The memory for the track's rings: the ordinary share, and the extra for *kept* publications, those with a retention.
     room: (usize, usize),
-    places: BTreeMap<PlaceId, LocalSubscriber<L>>,
-    names: BTreeMap<PlaceId, Named>,
-    next_place: u64,
+    subscribers: BTreeMap<SubscriberId, LocalSubscriber<B>>,
+    names: BTreeMap<SubscriberId, Named>,
+    next_subscriber: u64,
 }
 
-impl<L> Default for Epochs<L> {
+impl<B> Default for Epochs<B> {
     fn default() -> Self {
         Self {
-            line: None,
+            buffer: None,
             generation: 0,
             following: None,
             skips_beginning: false,
             may_fetch: false,
             archive: Archive::default(),
             room: (RingConfig::default().bytes_max, RINGS_BYTES_MAX),
-            places: BTreeMap::new(),
+            subscribers: BTreeMap::new(),
             names: BTreeMap::new(),
-            next_place: 0,
+            next_subscriber: 0,
         }
     }
 }
 
-impl<L: Line> Epochs<L> {
+impl<B: Buffer> Epochs<B> {
     /// The shared state of the current epoch.
     #[must_use]
-    pub const fn line(&self) -> Option<&L> {
-        self.line.as_ref()
+    pub const fn buffer(&self) -> Option<&B> {
+        self.buffer.as_ref()
     }
 
     /// The number of local subscribers.
     #[must_use]
     pub fn subscribers(&self) -> usize {
-        self.places.len()
+        self.subscribers.len()
     }
 
     // --- Epochs ------------------------------------------------------------------------------
@@ -189,20 +189,20 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Whether the subscriber joined before the followed publication began.
-    fn joined_before_start(&self, place: &LocalSubscriber<L>) -> bool {
+    fn joined_before_start(&self, local: &LocalSubscriber<B>) -> bool {
         let Some((publication, at)) = self.following else { return false };
-        at.checked_duration_since(place.joined).is_some_and(|waited| waited >= publication.age)
+        at.checked_duration_since(local.joined).is_some_and(|waited| waited >= publication.age)
     }
 
     /// A subscriber's start in the followed publication; `None` if it waits for the next one.
-    fn start_in(&self, place: &LocalSubscriber<L>, begin: Late, mode: Mode) -> Option<Start> {
+    fn start_in(&self, local: &LocalSubscriber<B>, begin: Late, mode: Mode) -> Option<Start> {
         let ended = self.following.is_some_and(|(publication, _)| publication.ended);
-        let seen_another = !place.lines.is_empty();
-        let start = match place.wants {
-            _ if place.has_position => self.joined_before_start(place).then_some(Start::Id(0))?,
+        let seen_another = !local.buffers.is_empty();
+        let start = match local.wants {
+            _ if local.has_position => self.joined_before_start(local).then_some(Start::Id(0))?,
             Start::Id(id) if !seen_another => Start::Id(id),
             // Start at 0 even if no node still has the first objects. Missing objects are reported as a gap.
-            _ if self.joined_before_start(place) => Start::Id(0),
+            _ if self.joined_before_start(local) => Start::Id(0),
             Start::Latest if !seen_another && ended => return None,
             Start::Latest if !seen_another => Start::Late(begin.latest),
             Start::Newest if !seen_another => Start::Late(begin.newest),
@@ -216,19 +216,19 @@ impl<L: Line> Epochs<L> {
     /// that the parent holds, since its children may be orphans.
     #[must_use]
     pub fn start_of(&self, now: Instant, epoch: u64) -> Start {
-        if let Some(line) = self.line.as_ref().filter(|line| line.epoch() == epoch) {
+        if let Some(buffer) = self.buffer.as_ref().filter(|buffer| buffer.epoch() == epoch) {
             // Request a partly received object again; its duplicate chunks are dropped. On a signed track, also request the
             // data whose signature has not arrived, because a parent's signatures are verified against the chunks that the same
             // parent sent.
-            return line.with(|track| Start::Id(track.ring().verified().id));
+            return buffer.with(|track| Start::Id(track.ring().verified().id));
         }
         let young = self.is_young(now) && !self.skips_beginning;
-        let wanted = self.places.values().map(|place| match place.wants {
+        let wanted = self.subscribers.values().map(|local| match local.wants {
             // A subscriber that has read an earlier epoch gets the next epoch from its beginning.
-            _ if young || !place.lines.is_empty() => Start::Oldest,
-            _ if place.has_position && (!self.may_fetch || self.joined_before_start(place)) => Start::Oldest,
-            _ if place.has_position => Start::Stable,
-            Start::Latest | Start::Newest if self.joined_before_start(place) => Start::Oldest,
+            _ if young || !local.buffers.is_empty() => Start::Oldest,
+            _ if local.has_position && (!self.may_fetch || self.joined_before_start(local)) => Start::Oldest,
+            _ if local.has_position => Start::Stable,
+            Start::Latest | Start::Newest if self.joined_before_start(local) => Start::Oldest,
             Start::Latest => Start::Stable,
             // Do not start at the requested id: it may be in the future, and other readers would have to wait for it.
             Start::Id(_) => Start::Oldest,
@@ -240,56 +240,56 @@ impl<L: Line> Epochs<L> {
     /// The id after the last object of the stored header of `epoch`; 0 if there is no header. The id is sent to a parent.
     #[must_use]
     pub fn known_header(&self, epoch: u64) -> u64 {
-        let line = self.line.as_ref().filter(|line| line.epoch() == epoch);
-        line.map_or(0, |line| line.with(|track| track.marks().known_header()))
+        let buffer = self.buffer.as_ref().filter(|buffer| buffer.epoch() == epoch);
+        buffer.map_or(0, |buffer| buffer.with(|track| track.marks().known_header()))
     }
 
-    /// Returns the line of `epoch`, and creates it with `line` if needed; see [`Epochs::begin`]. Returns `None` if the tree
+    /// Returns the buffer of `epoch`, and creates it with `buffer` if needed; see [`Epochs::begin`]. Returns `None` if the tree
     /// now follows another epoch. The calling pull is then about to be stopped.
-    pub fn line_of(&mut self, now: Instant, epoch: u64, late: Late, line: impl FnOnce() -> L) -> Option<&L> {
+    pub fn buffer_of(&mut self, now: Instant, epoch: u64, late: Late, buffer: impl FnOnce() -> B) -> Option<&B> {
         if self.following.is_none_or(|(publication, _)| publication.epoch != epoch) {
             return None;
         }
-        if self.line.as_ref().is_none_or(|line| line.epoch() != epoch) {
-            self.set_current_line(now, line(), late);
+        if self.buffer.as_ref().is_none_or(|buffer| buffer.epoch() != epoch) {
+            self.set_current_buffer(now, buffer(), late);
         }
-        self.line.as_ref()
+        self.buffer.as_ref()
     }
 
     /// Begins an epoch that this node publishes. Readers for the local subscribers are opened at once, so that they miss
     /// nothing.
-    pub fn begin(&mut self, now: Instant, line: L) {
-        self.follow(now, Publication { epoch: line.epoch(), age: Duration::ZERO, ended: false });
-        self.set_current_line(now, line, Late::default());
+    pub fn begin(&mut self, now: Instant, buffer: B) {
+        self.follow(now, Publication { epoch: buffer.epoch(), age: Duration::ZERO, ended: false });
+        self.set_current_buffer(now, buffer, Late::default());
     }
 
     /// Continues an epoch that this node has published before its restart, and that began `age` ago.
-    pub fn resume(&mut self, now: Instant, line: L, age: Duration) {
-        let next = line.with(|track| track.newest());
-        self.follow(now, Publication { epoch: line.epoch(), age, ended: false });
-        self.set_current_line(now, line, Late { latest: next, newest: next.saturating_sub(1) });
+    pub fn resume(&mut self, now: Instant, buffer: B, age: Duration) {
+        let next = buffer.with(|track| track.newest());
+        self.follow(now, Publication { epoch: buffer.epoch(), age, ended: false });
+        self.set_current_buffer(now, buffer, Late { latest: next, newest: next.saturating_sub(1) });
     }
 
-    /// Makes `line` the current epoch, and opens readers on it for the local subscribers.
-    fn set_current_line(&mut self, now: Instant, line: L, late: Late) {
-        let mode = line.with(|track| track.mode());
-        let starts = self.places.iter().filter_map(|(id, place)| Some((*id, self.start_in(place, late, mode)?)));
+    /// Makes `buffer` the current epoch, and opens readers on it for the local subscribers.
+    fn set_current_buffer(&mut self, now: Instant, buffer: B, late: Late) {
+        let mode = buffer.with(|track| track.mode());
+        let starts = self.subscribers.iter().filter_map(|(id, local)| Some((*id, self.start_in(local, late, mode)?)));
         for (id, start) in starts.collect::<Vec<_>>() {
-            let Some(place) = self.places.get_mut(&id) else { continue };
+            let Some(local) = self.subscribers.get_mut(&id) else { continue };
             // If the queue of epochs is full, evict the second entry: the first is being read.
-            if place.lines.len() == QUEUED_EPOCHS_MAX
-                && let Some((skipped, reader)) = place.lines.remove(1)
+            if local.buffers.len() == QUEUED_EPOCHS_MAX
+                && let Some((skipped, reader)) = local.buffers.remove(1)
             {
                 skipped.close(now, reader);
-                place.cut_short += 1;
+                local.cut_short += 1;
             }
-            place.lines.push_back((line.clone(), place.open(now, &line, start)));
+            local.buffers.push_back((buffer.clone(), local.open(now, &buffer, start)));
         }
         let began = now.checked_sub(self.age(now).unwrap_or_default());
         let has_ended = self.following.is_some_and(|(publication, _)| publication.ended);
-        self.archive.set_current(line.epoch(), began, has_ended);
+        self.archive.set_current(buffer.epoch(), began, has_ended);
         self.generation += 1;
-        if let Some(former) = self.line.replace(line) {
+        if let Some(former) = self.buffer.replace(buffer) {
             self.archive.store(former);
         }
         self.set_room(now, self.room.0, self.room.1);
@@ -305,10 +305,10 @@ impl<L: Line> Epochs<L> {
 
     /// The ring of the current or of an earlier publication.
     #[must_use]
-    pub fn stored(&self, epoch: u64) -> Option<&L> {
-        match &self.line {
-            Some(line) if line.epoch() == epoch => Some(line),
-            _ => self.archive.line(epoch),
+    pub fn stored(&self, epoch: u64) -> Option<&B> {
+        match &self.buffer {
+            Some(buffer) if buffer.epoch() == epoch => Some(buffer),
+            _ => self.archive.buffer(epoch),
         }
     }
 
@@ -323,7 +323,9 @@ impl<L: Line> Epochs<L> {
     /// Whether other nodes have reported a publication that has begun after the current one, and has a greater epoch.
     #[must_use]
     pub fn has_successor(&self) -> bool {
-        self.line.as_ref().is_some_and(|line| self.archive.after(line.epoch()).any(|later| later > line.epoch()))
+        self.buffer
+            .as_ref()
+            .is_some_and(|buffer| self.archive.after(buffer.epoch()).any(|later| later > buffer.epoch()))
     }
 
     /// Whether a durable subscriber waits within a publication, even if this node has nothing of it.
@@ -339,16 +341,17 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Stores the ring of a publication that had ended before this node took part in the track again.
-    pub fn remember(&mut self, line: L) {
-        if self.stored(line.epoch()).is_none() {
-            self.archive.store(line);
+    pub fn remember(&mut self, buffer: B) {
+        if self.stored(buffer.epoch()).is_none() {
+            self.archive.store(buffer);
         }
     }
 
     /// The memory of the track's rings, and whether any of them is of a kept publication.
     #[must_use]
     pub fn memory(&self) -> (usize, bool) {
-        let current = self.line.as_ref().map(|line| line.with(|track| (track.ring().memory(), track.keep().is_some())));
+        let current =
+            self.buffer.as_ref().map(|buffer| buffer.with(|track| (track.ring().memory(), track.keep().is_some())));
         let (memory, is_kept) = current.unwrap_or_default();
         (memory + self.archive.memory(), is_kept || self.archive.keeps_any())
     }
@@ -357,18 +360,18 @@ impl<L: Line> Epochs<L> {
     /// are evicted first.
     pub fn set_room(&mut self, now: Instant, share: usize, extra: usize) {
         self.room = (share, extra);
-        if let Some(line) = &self.line {
-            line.with(|track| track.set_room(share.saturating_add(extra), 0));
+        if let Some(buffer) = &self.buffer {
+            buffer.with(|track| track.set_room(share.saturating_add(extra), 0));
         }
-        self.archive.trim(now, self.line.as_ref(), share, extra);
+        self.archive.trim(now, self.buffer.as_ref(), share, extra);
     }
 
     /// Protects the objects from `position` on in their ring, for a durable subscriber that is about to read them.
     pub(crate) fn set_wanted(&mut self, position: Option<Position>) {
         let before = std::mem::replace(&mut self.archive.wanted, position);
         for (position, id) in [(before, None), (position, position.and_then(|position| position.id()))] {
-            if let Some(line) = position.and_then(|position| self.stored(position.epoch())) {
-                line.with(|track| track.set_wanted(id));
+            if let Some(buffer) = position.and_then(|position| self.stored(position.epoch())) {
+                buffer.with(|track| track.set_wanted(id));
             }
         }
     }
@@ -377,76 +380,77 @@ impl<L: Line> Epochs<L> {
 
     /// Adds a local subscriber. It skips an ended publication that is older than `latest`, the newest epoch known to this node.
     /// Otherwise it would end with that publication, and mistake outdated objects for the track's newest.
-    pub fn join(&mut self, now: Instant, wants: Start, latest: Option<u64>) -> PlaceId {
-        let late = |line: &L| {
-            let (mode, ended) = line.with(|track| (track.mode(), track.end().is_some()));
+    pub fn join(&mut self, now: Instant, wants: Start, latest: Option<u64>) -> SubscriberId {
+        let late = |buffer: &B| {
+            let (mode, ended) = buffer.with(|track| (track.mode(), track.end().is_some()));
             (wants != Start::Latest || !ended).then(|| from_zero_if_finite(wants, mode, ended))
         };
-        let lines = self.line.iter().filter_map(|line| Some((line.clone(), line.open(now, late(line)?)))).collect();
-        let place = self.add_place(now, wants, lines);
-        if let Some(line) = &self.line
-            && Some(line.epoch()) < latest
-            && line.with(|track| track.end().is_some())
+        let buffers =
+            self.buffer.iter().filter_map(|buffer| Some((buffer.clone(), buffer.open(now, late(buffer)?)))).collect();
+        let local = self.add_subscriber(now, wants, buffers);
+        if let Some(buffer) = &self.buffer
+            && Some(buffer.epoch()) < latest
+            && buffer.with(|track| track.end().is_some())
         {
-            self.leave(now, place);
+            self.leave(now, local);
         }
-        place
+        local
     }
 
     /// Adds a durable subscriber that has a position.
-    pub(crate) fn join_at_position(&mut self, now: Instant) -> PlaceId {
-        let place = self.add_place(now, Start::Latest, VecDeque::new());
-        self.set_has_position(place);
-        place
+    pub(crate) fn join_at_position(&mut self, now: Instant) -> SubscriberId {
+        let local = self.add_subscriber(now, Start::Latest, VecDeque::new());
+        self.set_has_position(local);
+        local
     }
 
-    fn add_place(&mut self, joined: Instant, wants: Start, lines: VecDeque<(L, ReaderId)>) -> PlaceId {
-        let place = LocalSubscriber { wants, joined, lines, cut_short: 0, has_position: false, is_passive: false };
-        let id = PlaceId(self.next_place);
-        self.next_place += 1;
-        self.places.insert(id, place);
+    fn add_subscriber(&mut self, joined: Instant, wants: Start, buffers: VecDeque<(B, ReaderId)>) -> SubscriberId {
+        let local = LocalSubscriber { wants, joined, buffers, cut_short: 0, has_position: false, is_passive: false };
+        let id = SubscriberId(self.next_subscriber);
+        self.next_subscriber += 1;
+        self.subscribers.insert(id, local);
         id
     }
 
     /// Makes a local subscriber's readers [passive](Track::set_passive), now and in later publications.
-    pub fn set_passive(&mut self, id: PlaceId) {
-        let Some(place) = self.places.get_mut(&id) else { return };
-        place.is_passive = true;
-        for (line, reader) in &place.lines {
-            line.with(|track| track.set_passive(*reader));
+    pub fn set_passive(&mut self, id: SubscriberId) {
+        let Some(local) = self.subscribers.get_mut(&id) else { return };
+        local.is_passive = true;
+        for (buffer, reader) in &local.buffers {
+            buffer.with(|track| track.set_passive(*reader));
         }
     }
 
     /// Opens a reader for a durable subscriber.
-    pub(crate) fn open_for(&self, now: Instant, id: PlaceId, line: &L, start: Start) -> ReaderId {
-        match self.places.get(&id) {
-            Some(place) => place.open(now, line, start),
-            None => line.open(now, start),
+    pub(crate) fn open_for(&self, now: Instant, id: SubscriberId, buffer: &B, start: Start) -> ReaderId {
+        match self.subscribers.get(&id) {
+            Some(local) => local.open(now, buffer, start),
+            None => buffer.open(now, start),
         }
     }
 
     /// Records that a durable subscriber has found its first position.
-    pub(crate) fn set_has_position(&mut self, id: PlaceId) {
-        if let Some(place) = self.places.get_mut(&id) {
-            place.has_position = true;
+    pub(crate) fn set_has_position(&mut self, id: SubscriberId) {
+        if let Some(local) = self.subscribers.get_mut(&id) {
+            local.has_position = true;
         }
     }
 
     /// Gives a durable subscriber a name, under which the origin remembers it.
-    pub fn set_name(&mut self, id: PlaceId, name: Label) {
+    pub fn set_name(&mut self, id: SubscriberId, name: Label) {
         self.names.insert(id, Named { name, written: None, digest: None });
     }
 
     /// Sets the position up to which a named subscriber has written its output. That is reported to the origin instead of its
     /// read position.
-    pub fn set_written(&mut self, id: PlaceId, position: Position) {
+    pub fn set_written(&mut self, id: SubscriberId, position: Position) {
         if let Some(named) = self.names.get_mut(&id) {
             named.written = Some(position);
         }
     }
 
     /// Sets the digest of what a named subscriber was given, which is reported with its position.
-    pub fn set_digest(&mut self, id: PlaceId, digest: Digest) {
+    pub fn set_digest(&mut self, id: SubscriberId, digest: Digest) {
         if let Some(named) = self.names.get_mut(&id) {
             named.digest = Some(digest);
         }
@@ -466,66 +470,66 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Transfers ownership of a durable subscriber's first reader to the caller.
-    pub(crate) fn take_reader(&mut self, id: PlaceId) -> Option<(L, ReaderId)> {
-        self.places.get_mut(&id)?.lines.pop_front()
+    pub(crate) fn take_reader(&mut self, id: SubscriberId) -> Option<(B, ReaderId)> {
+        self.subscribers.get_mut(&id)?.buffers.pop_front()
     }
 
     /// Whether a reader waits for a durable subscriber at the beginning of `epoch`.
-    pub(crate) fn has_reader(&self, id: PlaceId, epoch: u64) -> bool {
-        self.places.get(&id).is_some_and(|place| place.lines.iter().any(|(line, _)| line.epoch() == epoch))
+    pub(crate) fn has_reader(&self, id: SubscriberId, epoch: u64) -> bool {
+        self.subscribers.get(&id).is_some_and(|local| local.buffers.iter().any(|(buffer, _)| buffer.epoch() == epoch))
     }
 
     /// Closes the readers that wait for a durable subscriber, up to that of `epoch`.
-    pub(crate) fn close_readers_up_to(&mut self, now: Instant, id: PlaceId, epoch: u64) {
+    pub(crate) fn close_readers_up_to(&mut self, now: Instant, id: SubscriberId, epoch: u64) {
         while self.has_reader(id, epoch)
-            && let Some((line, reader)) = self.take_reader(id)
+            && let Some((buffer, reader)) = self.take_reader(id)
         {
-            line.close(now, reader);
+            buffer.close(now, reader);
         }
     }
 
     /// Removes a local subscriber.
-    pub fn part(&mut self, now: Instant, id: PlaceId) {
+    pub fn part(&mut self, now: Instant, id: SubscriberId) {
         self.archive.remove_waiter(id);
         self.names.remove(&id);
-        for (line, reader) in self.places.remove(&id).into_iter().flat_map(|place| place.lines) {
-            line.close(now, reader);
+        for (buffer, reader) in self.subscribers.remove(&id).into_iter().flat_map(|local| local.buffers) {
+            buffer.close(now, reader);
         }
     }
 
     /// The epoch and the reader that a local subscriber uses now.
     #[must_use]
-    pub fn current(&self, id: PlaceId) -> Option<&(L, ReaderId)> {
-        self.places.get(&id)?.lines.front()
+    pub fn current(&self, id: SubscriberId) -> Option<&(B, ReaderId)> {
+        self.subscribers.get(&id)?.buffers.front()
     }
 
     /// Whether a newer epoch waits for a local subscriber.
     #[must_use]
-    pub fn has_newer(&self, id: PlaceId) -> bool {
-        self.places.get(&id).is_some_and(|place| place.lines.len() > 1)
+    pub fn has_newer(&self, id: SubscriberId) -> bool {
+        self.subscribers.get(&id).is_some_and(|local| local.buffers.len() > 1)
     }
 
     /// The epoch that a local subscriber would read after its current one.
     #[must_use]
-    pub fn newer(&self, id: PlaceId) -> Option<&L> {
-        self.places.get(&id)?.lines.get(1).map(|(line, _)| line)
+    pub fn newer(&self, id: SubscriberId) -> Option<&B> {
+        self.subscribers.get(&id)?.buffers.get(1).map(|(buffer, _)| buffer)
     }
 
     /// Closes a local subscriber's current epoch, so that it moves on to the next.
-    pub fn leave(&mut self, now: Instant, id: PlaceId) {
-        if let Some(place) = self.places.get_mut(&id)
-            && let Some((line, reader)) = place.lines.pop_front()
+    pub fn leave(&mut self, now: Instant, id: SubscriberId) {
+        if let Some(local) = self.subscribers.get_mut(&id)
+            && let Some((buffer, reader)) = local.buffers.pop_front()
         {
-            place.cut_short += u64::from(line.with(|track| track.is_cut_short()));
-            line.close(now, reader);
+            local.cut_short += u64::from(buffer.with(|track| track.is_cut_short()));
+            buffer.close(now, reader);
         }
     }
 
     /// The number of epochs that a local subscriber skipped or left before their end. In each of these epochs it missed at
     /// least one object; the exact number is unknown.
     #[must_use]
-    pub fn cut_short(&self, id: PlaceId) -> u64 {
-        self.places.get(&id).map_or(0, |place| place.cut_short)
+    pub fn cut_short(&self, id: SubscriberId) -> u64 {
+        self.subscribers.get(&id).map_or(0, |local| local.cut_short)
     }
 }
 

@@ -1,42 +1,43 @@
-//! A [`Line`] that is shared through an [`Arc`]. It gives access to one epoch (one run of the publisher) of a track.
+//! A [`Buffer`] that is shared through an [`Arc`]. It gives access to one epoch (one run of the publisher) of a track.
 
 use std::{sync::Arc, time::Instant};
 
-use super::Line;
+use super::Buffer;
 use crate::relay::{Start, Track, track::ReaderId};
 
-/// The methods of [`Line`] for a type inside an [`Arc`]. The orphan rule forbids other crates to implement `Line` for `Arc<T>`.
-pub trait SharedLine {
-    /// See [`Line::epoch`].
+/// The methods of [`Buffer`] for a type inside an [`Arc`]. The orphan rule forbids other crates to implement `Buffer` for
+/// `Arc<T>`.
+pub trait SharedBuffer {
+    /// See [`Buffer::epoch`].
     fn epoch(&self) -> u64;
-    /// See [`Line::with`].
+    /// See [`Buffer::with`].
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;
-    /// See [`Line::open`].
+    /// See [`Buffer::open`].
     fn open(&self, now: Instant, start: Start) -> ReaderId;
-    /// See [`Line::close`].
+    /// See [`Buffer::close`].
     fn close(&self, now: Instant, reader: ReaderId);
-    /// See [`Line::ack`].
+    /// See [`Buffer::ack`].
     fn ack(&self, now: Instant, reader: ReaderId, id: u64);
 }
 
-impl<L: SharedLine> Line for Arc<L> {
+impl<B: SharedBuffer> Buffer for Arc<B> {
     fn epoch(&self) -> u64 {
-        L::epoch(self)
+        B::epoch(self)
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T {
-        L::with(self, act)
+        B::with(self, act)
     }
 
     fn open(&self, now: Instant, start: Start) -> ReaderId {
-        L::open(self, now, start)
+        B::open(self, now, start)
     }
 
     fn close(&self, now: Instant, reader: ReaderId) {
-        L::close(self, now, reader);
+        B::close(self, now, reader);
     }
 
     fn ack(&self, now: Instant, reader: ReaderId, id: u64) {
-        L::ack(self, now, reader, id);
+        B::ack(self, now, reader, id);
     }
 }

@@ -14,7 +14,7 @@ const OLD: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(in crate::relay) struct Shared(u64, Rc<RefCell<Track>>);
 
-impl Line for Shared {
+impl Buffer for Shared {
     fn epoch(&self) -> u64 {
         self.0
     }
@@ -36,7 +36,7 @@ const fn at(newest: u64) -> Late {
     Late { latest: newest, newest }
 }
 
-fn line(epoch: u64) -> Shared {
+fn buffer(epoch: u64) -> Shared {
     Shared(epoch, Rc::new(RefCell::new(Track::new(TrackConfig::default(), Mode::Reliable, 0))))
 }
 
@@ -46,46 +46,47 @@ fn publication(epoch: u64, age: Duration) -> Publication {
 }
 
 /// What a subscriber reads first.
-fn first(epochs: &Epochs<Shared>, place: PlaceId) -> Option<Read> {
-    let (line, reader) = epochs.current(place)?;
-    Some(line.with(|track| track.read(*reader)))
+fn first(epochs: &Epochs<Shared>, subscriber: SubscriberId) -> Option<Read> {
+    let (buffer, reader) = epochs.current(subscriber)?;
+    Some(buffer.with(|track| track.read(*reader)))
 }
 
 #[test]
 fn a_smaller_epoch_begins_if_it_is_followed_and_only_then() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
     epochs.follow(now, publication(20, OLD));
-    assert_eq!(epochs.line_of(now, 20, at(0), || line(20)).map(Line::epoch), Some(20));
-    assert!(epochs.line_of(now, 10, at(0), || line(10)).is_none(), "a pull that was stopped comes late");
+    assert_eq!(epochs.buffer_of(now, 20, at(0), || buffer(20)).map(Buffer::epoch), Some(20));
+    assert!(epochs.buffer_of(now, 10, at(0), || buffer(10)).is_none(), "a pull that was stopped comes late");
     epochs.follow(now, publication(10, OLD));
-    assert_eq!(epochs.line_of(now, 10, at(0), || line(10)).map(Line::epoch), Some(10));
-    assert!(epochs.line_of(now, 20, at(0), || line(20)).is_none());
-    assert_eq!(epochs.line().map(Line::epoch), Some(10));
+    assert_eq!(epochs.buffer_of(now, 10, at(0), || buffer(10)).map(Buffer::epoch), Some(10));
+    assert!(epochs.buffer_of(now, 20, at(0), || buffer(20)).is_none());
+    assert_eq!(epochs.buffer().map(Buffer::epoch), Some(10));
 }
 
 #[test]
 fn two_pulls_of_an_epoch_share_one_line() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
-    let place = epochs.join(now, Start::Oldest, None);
+    let subscriber = epochs.join(now, Start::Oldest, None);
     epochs.follow(now, publication(1, OLD));
-    let lines = [(); 2].map(|()| epochs.line_of(now, 1, at(0), || line(1)).expect("is followed").clone());
-    assert!(Rc::ptr_eq(&lines[0].1, &lines[1].1));
-    assert!(!epochs.has_newer(place));
+    let buffers = [(); 2].map(|()| epochs.buffer_of(now, 1, at(0), || buffer(1)).expect("is followed").clone());
+    assert!(Rc::ptr_eq(&buffers[0].1, &buffers[1].1));
+    assert!(!epochs.has_newer(subscriber));
 }
 
 #[test]
 fn of_too_many_epochs_the_one_being_read_stays() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
-    let place = epochs.join(now, Start::Oldest, None);
-    let lines: Vec<_> = (0..6).map(line).collect();
-    lines.iter().for_each(|line| epochs.begin(now, line.clone()));
-    let readers = || lines.iter().map(|line| line.with(|track| track.readers(ReaderKind::Local))).collect::<Vec<_>>();
+    let subscriber = epochs.join(now, Start::Oldest, None);
+    let buffers: Vec<_> = (0..6).map(buffer).collect();
+    buffers.iter().for_each(|buffer| epochs.begin(now, buffer.clone()));
+    let readers =
+        || buffers.iter().map(|buffer| buffer.with(|track| track.readers(ReaderKind::Local))).collect::<Vec<_>>();
     assert_eq!(readers(), [1, 0, 0, 1, 1, 1]);
-    assert_eq!(epochs.current(place).map(|(line, _)| line.0), Some(0));
-    epochs.leave(now, place);
-    assert_eq!(epochs.current(place).map(|(line, _)| line.0), Some(3));
-    assert_eq!(epochs.cut_short(place), 3, "two were never read, and the first one has no end");
-    epochs.part(now, place);
+    assert_eq!(epochs.current(subscriber).map(|(buffer, _)| buffer.0), Some(0));
+    epochs.leave(now, subscriber);
+    assert_eq!(epochs.current(subscriber).map(|(buffer, _)| buffer.0), Some(3));
+    assert_eq!(epochs.cut_short(subscriber), 3, "two were never read, and the first one has no end");
+    epochs.part(now, subscriber);
     assert_eq!(readers(), [0; 6]);
 }
 
@@ -100,7 +101,7 @@ fn a_pull_starts_where_the_earliest_subscriber_wants_and_goes_on_where_it_was() 
         epochs.join(now, wants, None);
         assert_eq!(epochs.start_of(now, 1), start);
     }
-    epochs.begin(now, line(1));
+    epochs.begin(now, buffer(1));
     assert_eq!((epochs.start_of(now, 1), epochs.start_of(now, 2)), (Start::Id(0), Start::Oldest));
 }
 
@@ -149,7 +150,7 @@ fn whoever_came_before_a_publication_began_gets_all_of_it_or_is_told() {
             // It began two seconds after the one came, and one before the other did.
             let now = base + 4 * second;
             epochs.follow(now, publication(1, 2 * second));
-            epochs.line_of(now, 1, at(10), || held(1, oldest, mode)).expect("is followed");
+            epochs.buffer_of(now, 1, at(10), || held(1, oldest, mode)).expect("is followed");
             match first(&epochs, before) {
                 Some(Read::Frame(Frame::Chunk(chunk))) => assert_eq!((chunk.id, oldest), (0, 0)),
                 read => assert_eq!(read, Some(Read::Frame(Frame::Gap { from: 0, to: 3 }))),
@@ -164,15 +165,15 @@ fn a_subscriber_that_comes_between_two_publications_waits_for_the_next_one() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
     let early = epochs.join(now, Start::Latest, None);
     epochs.follow(now, Publication { ended: true, ..publication(1, OLD) });
-    let line = epochs.line_of(now, 1, at(10), || held(1, 0, Mode::Live)).expect("is followed").clone();
-    line.with(|track| track.set_end(10));
+    let buffer = epochs.buffer_of(now, 1, at(10), || held(1, 0, Mode::Live)).expect("is followed").clone();
+    buffer.with(|track| track.set_end(10));
     let late = epochs.join(now, Start::Latest, None);
     let reads_all = epochs.join(now, Start::Oldest, None);
     assert!(epochs.current(early).is_none() && epochs.current(late).is_none());
     assert!(matches!(first(&epochs, reads_all), Some(Read::Frame(_))));
     epochs.begin(now, held(2, 0, Mode::Live));
-    for place in [early, late] {
-        assert!(matches!(first(&epochs, place), Some(Read::Frame(Frame::Chunk(chunk))) if chunk.id == 0));
+    for subscriber in [early, late] {
+        assert!(matches!(first(&epochs, subscriber), Some(Read::Frame(Frame::Chunk(chunk))) if chunk.id == 0));
     }
 }
 
@@ -181,15 +182,15 @@ fn a_new_subscriber_passes_over_a_publication_that_has_ended_and_has_a_successor
     let now = Instant::now();
     for (has_ended, latest, begins_in) in [(true, Some(2), 2), (true, Some(1), 1), (true, None, 1), (false, Some(2), 1)]
     {
-        let (mut epochs, line) = (Epochs::default(), held(1, 0, Mode::Reliable));
+        let (mut epochs, buffer) = (Epochs::default(), held(1, 0, Mode::Reliable));
         if has_ended {
-            line.with(|track| track.set_end(10));
+            buffer.with(|track| track.set_end(10));
         }
-        epochs.begin(now, line);
-        let place = epochs.join(now, Start::Newest, latest);
+        epochs.begin(now, buffer);
+        let subscriber = epochs.join(now, Start::Newest, latest);
         epochs.begin(now, held(2, 0, Mode::Reliable));
-        assert_eq!(epochs.current(place).map(|(line, _)| line.0), Some(begins_in), "{has_ended} {latest:?}");
-        assert_eq!(epochs.cut_short(place), 0);
+        assert_eq!(epochs.current(subscriber).map(|(buffer, _)| buffer.0), Some(begins_in), "{has_ended} {latest:?}");
+        assert_eq!(epochs.cut_short(subscriber), 0);
     }
 }
 
@@ -202,17 +203,17 @@ fn the_oldest_object_is_the_first_one_where_nothing_may_be_missing() {
         (Mode::Live, true, true),
         (Mode::Live, false, false),
     ] {
-        let line = held(1, 3, mode);
+        let buffer = held(1, 3, mode);
         if ended {
-            line.with(|track| track.set_end(10));
+            buffer.with(|track| track.set_end(10));
         }
         let mut epochs = Epochs::default();
         epochs.follow(now, Publication { ended, ..publication(1, OLD) });
         let early = epochs.join(now, Start::Oldest, None);
-        epochs.line_of(now, 1, at(10), || line).expect("is followed");
+        epochs.buffer_of(now, 1, at(10), || buffer).expect("is followed");
         let late = epochs.join(now, Start::Oldest, None);
-        for place in [early, late] {
-            let gap = first(&epochs, place) == Some(Read::Frame(Frame::Gap { from: 0, to: 3 }));
+        for subscriber in [early, late] {
+            let gap = first(&epochs, subscriber) == Some(Read::Frame(Frame::Gap { from: 0, to: 3 }));
             assert_eq!(gap, told, "{mode:?} {ended}");
         }
     }

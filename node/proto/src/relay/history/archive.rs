@@ -18,7 +18,7 @@ use super::{
 };
 use crate::relay::{
     Mode, Track,
-    epochs::{Line, PlaceId},
+    epochs::{Buffer, SubscriberId},
     track::ReaderKind,
 };
 
@@ -54,7 +54,7 @@ struct Waiter {
 
 /// A publication that this node knows of.
 #[derive(Debug)]
-struct Known<L> {
+struct Known<B> {
     epoch: u64,
     /// The number of publications that this node had heard of before.
     serial: u64,
@@ -70,10 +70,10 @@ struct Known<L> {
     /// The known length. For the current publication, only what other members have reported.
     extent: Extent,
     /// The ring of an earlier publication, as long as the node keeps any of its objects.
-    line: Option<L>,
+    buffer: Option<B>,
 }
 
-impl<L> Known<L> {
+impl<B> Known<B> {
     /// Whether this publication has begun before `other`. Where the times leave that open, the epochs decide.
     fn precedes(&self, other: &Self) -> bool {
         let earliest = |known: &Self| known.began?.checked_sub(known.uncertainty);
@@ -89,14 +89,14 @@ impl<L> Known<L> {
 
 /// The publications of a track at one node.
 #[derive(Debug)]
-pub(crate) struct Archive<L> {
+pub(crate) struct Archive<B> {
     /// The oldest first. The current publication is among them.
-    publications: Vec<Known<L>>,
+    publications: Vec<Known<B>>,
     /// The number of publications that this node has heard of so far.
     pub(super) heard: u64,
     /// The epochs that rows (the nodes' entries in the gossiped peer table) named at the last search, those of dead peers too.
     pub(crate) in_rows: BTreeSet<u64>,
-    waiters: BTreeMap<PlaceId, Waiter>,
+    waiters: BTreeMap<SubscriberId, Waiter>,
     /// The position from which a ring is protected for a waiting durable subscriber.
     pub(crate) wanted: Option<Position>,
     /// The publication that the tree follows, if its origin is alive and has not ended it.
@@ -107,7 +107,7 @@ pub(crate) struct Archive<L> {
     memory: usize,
 }
 
-impl<L> Default for Archive<L> {
+impl<B> Default for Archive<B> {
     fn default() -> Self {
         Self {
             publications: Vec::new(),
@@ -122,7 +122,7 @@ impl<L> Default for Archive<L> {
     }
 }
 
-impl<L: Line> Archive<L> {
+impl<B: Buffer> Archive<B> {
     // --- Publications ------------------------------------------------------------------------
 
     fn index_of(&self, epoch: u64) -> Option<usize> {
@@ -148,7 +148,7 @@ impl<L: Line> Archive<L> {
             is_offered: false,
             repeats: None,
             extent: Extent::default(),
-            line: None,
+            buffer: None,
         };
         let earlier = self.publications[first..last].iter().take_while(|known| known.precedes(&new)).count();
         self.publications.insert(first + earlier, new);
@@ -164,7 +164,7 @@ impl<L: Line> Archive<L> {
     pub(crate) fn set_current(&mut self, epoch: u64, began: Option<Instant>, has_ended: bool) {
         if let Some(index) = self.index_of(epoch) {
             self.publications[index].extent = Extent::default();
-            self.publications[index].line = None;
+            self.publications[index].buffer = None;
             return;
         }
         let last = self.publications.len();
@@ -196,21 +196,21 @@ impl<L: Line> Archive<L> {
     }
 
     /// Stores the ring of a publication that is not the current one.
-    pub(crate) fn store(&mut self, line: L) {
-        let (extent, oldest_arrival) = line.with(|track| (track.extent(), track.ring().holds_since()));
-        let index = match (self.index_of(line.epoch()), oldest_arrival) {
+    pub(crate) fn store(&mut self, buffer: B) {
+        let (extent, oldest_arrival) = buffer.with(|track| (track.extent(), track.ring().holds_since()));
+        let index = match (self.index_of(buffer.epoch()), oldest_arrival) {
             (Some(index), _) => index,
-            (None, Some(began)) => self.insert(line.epoch(), Some(began), Duration::ZERO, 0, self.publications.len()),
+            (None, Some(began)) => self.insert(buffer.epoch(), Some(began), Duration::ZERO, 0, self.publications.len()),
             (None, None) => return,
         };
         let known = &mut self.publications[index];
         known.extent = known.extent.merge(extent);
-        known.line = Some(line);
+        known.buffer = Some(buffer);
         self.forget_surplus();
     }
 
-    pub(crate) fn line(&self, epoch: u64) -> Option<&L> {
-        self.publications[self.index_of(epoch)?].line.as_ref()
+    pub(crate) fn buffer(&self, epoch: u64) -> Option<&B> {
+        self.publications[self.index_of(epoch)?].buffer.as_ref()
     }
 
     /// The position from which the publication `epoch` repeats an earlier one, as members have reported it.
@@ -219,8 +219,8 @@ impl<L: Line> Archive<L> {
     }
 
     /// The extent of a publication, by this node's ring of it and by what other members have reported.
-    pub(crate) fn extent(&self, epoch: u64, line: Option<&L>) -> Extent {
-        let own = line.map(|line| line.with(|track| track.extent())).unwrap_or_default();
+    pub(crate) fn extent(&self, epoch: u64, buffer: Option<&B>) -> Extent {
+        let own = buffer.map(|buffer| buffer.with(|track| track.extent())).unwrap_or_default();
         match self.index_of(epoch) {
             Some(index) => own.merge(self.publications[index].extent),
             None => own,
@@ -275,7 +275,7 @@ impl<L: Line> Archive<L> {
             None => {
                 let mut newer = u64::MAX;
                 let is_earlier =
-                    |known: &Known<L>| known.epoch < epoch || known.epoch > std::mem::replace(&mut newer, known.epoch);
+                    |known: &Known<B>| known.epoch < epoch || known.epoch > std::mem::replace(&mut newer, known.epoch);
                 self.publications.iter().rposition(is_earlier).map_or(0, |index| index + 1)
             }
         };
@@ -298,15 +298,18 @@ impl<L: Line> Archive<L> {
 
     /// Whether any earlier publication has a [`Keep`](super::Keep) and a ring.
     pub(crate) fn keeps_any(&self) -> bool {
-        self.publications.iter().flat_map(|known| &known.line).any(|line| line.with(|track| track.keep().is_some()))
+        self.publications
+            .iter()
+            .flat_map(|known| &known.buffer)
+            .any(|buffer| buffer.with(|track| track.keep().is_some()))
     }
 
     /// The position after the last stored object of each publication that this node still keeps.
-    pub(crate) fn kept_ends(&self, now: Instant, current: Option<&L>) -> Vec<Position> {
+    pub(crate) fn kept_ends(&self, now: Instant, current: Option<&B>) -> Vec<Position> {
         let mut ends = Vec::new();
-        for line in self.publications.iter().flat_map(|known| &known.line).chain(current) {
-            if let Some((_, end)) = line.with(|track| track.kept_range(now)) {
-                ends.push(Position::new(line.epoch(), end));
+        for buffer in self.publications.iter().flat_map(|known| &known.buffer).chain(current) {
+            if let Some((_, end)) = buffer.with(|track| track.kept_range(now)) {
+                ends.push(Position::new(buffer.epoch(), end));
             }
         }
         ends
@@ -314,35 +317,35 @@ impl<L: Line> Archive<L> {
 
     /// Evicts from the earlier publications, so that all rings of the track together take no more than one ring may. That
     /// is `share` bytes, and `extra` more for those that are still kept. A ring that is being read stays as it is.
-    pub(crate) fn trim(&mut self, now: Instant, current: Option<&L>, share: usize, extra: usize) {
+    pub(crate) fn trim(&mut self, now: Instant, current: Option<&B>, share: usize, extra: usize) {
         let size = |track: &mut Track| (track.ring().memory(), track.ring().payload_bytes());
-        let (current_memory, mut newer_bytes) = current.map(|line| line.with(size)).unwrap_or_default();
+        let (current_memory, mut newer_bytes) = current.map(|buffer| buffer.with(size)).unwrap_or_default();
         self.memory = 0;
         for past in self.publications.iter_mut().rev() {
-            let Some(line) = &past.line else { continue };
+            let Some(buffer) = &past.buffer else { continue };
             let used = current_memory + self.memory;
-            let stays = line.with(|track| {
+            let stays = buffer.with(|track| {
                 past.extent = past.extent.merge(track.extent());
                 let room = if track.is_still_kept(now, newer_bytes) { share.saturating_add(extra) } else { share };
                 track.readers(ReaderKind::Local) > 0 || track.trim(now, room.saturating_sub(used), newer_bytes)
             });
             if stays {
-                let (memory, bytes) = line.with(size);
+                let (memory, bytes) = buffer.with(size);
                 self.memory += memory + EMPTY_RING_BYTES;
                 newer_bytes += bytes;
             } else {
-                past.line = None;
+                past.buffer = None;
             }
         }
     }
 
     /// The answer to a member that asks for this node's holdings. The newest publications come first.
-    pub(crate) fn holdings(&self, now: Instant, current: Option<&L>) -> Holdings {
+    pub(crate) fn holdings(&self, now: Instant, current: Option<&B>) -> Holdings {
         let mut all: Vec<Held> = Vec::new();
         for known in self.publications.iter().rev() {
-            let line = current.filter(|line| line.epoch() == known.epoch).or(known.line.as_ref());
-            let mut held = match line {
-                Some(line) => line.with(|track| track.held(now, known.epoch)),
+            let buffer = current.filter(|buffer| buffer.epoch() == known.epoch).or(known.buffer.as_ref());
+            let mut held = match buffer {
+                Some(buffer) => buffer.with(|track| track.held(now, known.epoch)),
                 None => Held::without_objects(known.epoch, known.extent, Mode::default(), None),
             };
             held.extent = held.extent.merge(known.extent);
@@ -361,17 +364,17 @@ impl<L: Line> Archive<L> {
     // --- Durable subscribers -----------------------------------------------------------------
 
     /// Records what a durable subscriber waits for. Returns whether other members must now be asked.
-    pub(super) fn set_wait(&mut self, place: PlaceId, wait: Option<(Need, Position)>) -> bool {
-        let before = std::mem::replace(&mut self.waiters.entry(place).or_default().wait, wait);
+    pub(super) fn set_wait(&mut self, subscriber: SubscriberId, wait: Option<(Need, Position)>) -> bool {
+        let before = std::mem::replace(&mut self.waiters.entry(subscriber).or_default().wait, wait);
         before != wait && wait.is_some_and(|(need, _)| need > Need::Newer)
     }
 
-    pub(crate) fn position(&self, place: PlaceId) -> Option<Position> {
-        self.waiters.get(&place)?.position
+    pub(crate) fn position(&self, subscriber: SubscriberId) -> Option<Position> {
+        self.waiters.get(&subscriber)?.position
     }
 
-    pub(super) fn set_position(&mut self, place: PlaceId, position: Position, skips_store: bool) {
-        let waiter = self.waiters.entry(place).or_default();
+    pub(super) fn set_position(&mut self, subscriber: SubscriberId, position: Position, skips_store: bool) {
+        let waiter = self.waiters.entry(subscriber).or_default();
         (waiter.position, waiter.skips_store) = (Some(position), skips_store);
     }
 
@@ -406,19 +409,19 @@ impl<L: Line> Archive<L> {
     }
 
     /// Whether other members were searched, for this subscriber, for the objects of a publication up to `position`.
-    pub(super) fn is_searched(&self, place: PlaceId, position: Position) -> bool {
-        let searched = self.waiters.get(&place).and_then(|waiter| waiter.searched);
+    pub(super) fn is_searched(&self, subscriber: SubscriberId, position: Position) -> bool {
+        let searched = self.waiters.get(&subscriber).and_then(|waiter| waiter.searched);
         searched.is_some_and(|searched| searched.epoch == position.epoch && searched.id >= position.id)
     }
 
     /// Whether other members were asked what follows at `position`, while this subscriber waited there.
-    pub(super) fn is_answered(&self, place: PlaceId, position: Position) -> bool {
-        self.waiters.get(&place).is_some_and(|waiter| waiter.answered == Some(position))
+    pub(super) fn is_answered(&self, subscriber: SubscriberId, position: Position) -> bool {
+        self.waiters.get(&subscriber).is_some_and(|waiter| waiter.answered == Some(position))
     }
 
     /// The next id at the origin of the publication at `position`, if the origin was asked at `since` or later.
-    pub(super) fn origin_next(&self, place: PlaceId, position: Position, since: Instant) -> Option<u64> {
-        let waiter = self.waiters.get(&place)?;
+    pub(super) fn origin_next(&self, subscriber: SubscriberId, position: Position, since: Instant) -> Option<u64> {
+        let waiter = self.waiters.get(&subscriber)?;
         let (asked, next) = waiter.origin_next?;
         (waiter.answered == Some(position) && asked >= since).then_some(next)
     }
@@ -429,8 +432,8 @@ impl<L: Line> Archive<L> {
     }
 
     /// Forgets a durable subscriber's wait and searches.
-    pub(crate) fn remove_waiter(&mut self, place: PlaceId) {
-        self.waiters.remove(&place);
+    pub(crate) fn remove_waiter(&mut self, subscriber: SubscriberId) {
+        self.waiters.remove(&subscriber);
     }
 
     /// The distinct waits of the durable subscribers, the earliest position first.

@@ -14,7 +14,7 @@ use super::{Ending, Need, Position};
 use crate::relay::{
     Epochs, Frame, Mode, Start,
     assembler::Rope,
-    epochs::{Line, PlaceId},
+    epochs::{Buffer, SubscriberId},
     track::{Assembler, Read, ReaderId},
 };
 
@@ -64,8 +64,8 @@ enum First {
 
 /// The state of one durable subscriber. Pass the same [`Epochs`] to every call.
 #[derive(Debug)]
-pub struct Follow<L> {
-    place: PlaceId,
+pub struct Follow<B> {
+    subscriber: SubscriberId,
     joined: Instant,
     /// When the subscriber first subscribed, possibly at an earlier run of the node; `None` if an `Instant` cannot reach that far
     /// back.
@@ -86,7 +86,7 @@ pub struct Follow<L> {
     anchor: u64,
     /// The number of publications that this node had heard of at the last check for skipped ones.
     heard: u64,
-    reading: Option<(L, ReaderId)>,
+    reading: Option<(B, ReaderId)>,
     /// The generation of the current ring when `reading` was looked up. After a change, the tree may fill another ring.
     generation: Option<u64>,
     assembler: Assembler,
@@ -96,20 +96,20 @@ pub struct Follow<L> {
     needs_search: bool,
 }
 
-impl<L: Line> Follow<L> {
+impl<B: Buffer> Follow<B> {
     /// Adds a durable subscriber that begins at `position`, or else as a subscriber with `start` does. `wall_ms` is the Unix
     /// time.
-    pub fn join(now: Instant, wall_ms: u64, epochs: &mut Epochs<L>, position: Option<Position>, start: Start) -> Self {
+    pub fn join(now: Instant, wall_ms: u64, epochs: &mut Epochs<B>, position: Option<Position>, start: Start) -> Self {
         let wants_oldest = position.is_none() && start == Start::Oldest;
         let first = if position.is_some() || wants_oldest { First::Held } else { First::AsSubscriber(start) };
-        let place = match first {
+        let subscriber = match first {
             First::AsSubscriber(start) => epochs.join(now, start, None),
             First::New | First::Held => epochs.join_at_position(now),
         };
         let next = position.unwrap_or(Position::new(Position::FIRST.epoch, wall_ms));
         let waited_ms = if next.is_before_all() { wall_ms.saturating_sub(next.id) } else { 0 };
         Self {
-            place,
+            subscriber,
             joined: now,
             subscribed_at: now.checked_sub(Duration::from_millis(waited_ms)),
             first,
@@ -138,14 +138,14 @@ impl<L: Line> Follow<L> {
     }
 
     /// The first object from `id` on that this node can deliver to the subscriber.
-    fn first_readable(&self, line: &L, id: u64) -> Option<u64> {
-        line.with(|track| if self.skips_store() { track.first_held(id) } else { track.first_readable(id) })
+    fn first_readable(&self, buffer: &B, id: u64) -> Option<u64> {
+        buffer.with(|track| if self.skips_store() { track.first_held(id) } else { track.first_readable(id) })
     }
 
     /// The subscriber's id among the local subscribers.
     #[must_use]
-    pub const fn place(&self) -> PlaceId {
-        self.place
+    pub const fn id(&self) -> SubscriberId {
+        self.subscriber
     }
 
     /// The position after everything that was delivered.
@@ -156,8 +156,8 @@ impl<L: Line> Follow<L> {
 
     /// The ring that the subscriber reads, and whose new objects it waits for.
     #[must_use]
-    pub fn line(&self) -> Option<&L> {
-        self.reading.as_ref().map(|(line, _)| line)
+    pub fn buffer(&self) -> Option<&B> {
+        self.reading.as_ref().map(|(buffer, _)| buffer)
     }
 
     /// Returns and clears whether the [`Replica`](crate::mesh::Replica) has new work for this subscriber.
@@ -166,9 +166,9 @@ impl<L: Line> Follow<L> {
     }
 
     /// Removes the subscriber.
-    pub fn part(&mut self, now: Instant, epochs: &mut Epochs<L>) {
+    pub fn part(&mut self, now: Instant, epochs: &mut Epochs<B>) {
         self.close_reader(now);
-        epochs.part(now, self.place);
+        epochs.part(now, self.subscriber);
     }
 
     /// The next object that was already taken from the ring. Cheaper than [`Follow::next`].
@@ -180,28 +180,28 @@ impl<L: Line> Follow<L> {
     }
 
     /// The next item; `None` if the subscriber must wait. Everything that was delivered before counts as consumed.
-    pub fn next(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Option<Followed> {
+    pub fn next(&mut self, now: Instant, epochs: &mut Epochs<B>) -> Option<Followed> {
         loop {
             let step = match self.next_ahead() {
                 Some(object) => Step::Give(object),
                 None => self.step(now, epochs),
             };
-            epochs.archive.set_position(self.place, self.next, self.skips_store());
+            epochs.archive.set_position(self.subscriber, self.next, self.skips_store());
             match step {
                 Step::Give(followed) => {
-                    epochs.archive.set_wait(self.place, None);
+                    epochs.archive.set_wait(self.subscriber, None);
                     return Some(followed);
                 }
                 Step::Again => {}
                 Step::Wait(need) => {
-                    self.needs_search |= epochs.archive.set_wait(self.place, need.map(|need| (need, self.next)));
+                    self.needs_search |= epochs.archive.set_wait(self.subscriber, need.map(|need| (need, self.next)));
                     return None;
                 }
             }
         }
     }
 
-    fn step(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Step {
+    fn step(&mut self, now: Instant, epochs: &mut Epochs<B>) -> Step {
         if let First::AsSubscriber(start) = self.first {
             return self.begin(epochs, start);
         }
@@ -216,14 +216,14 @@ impl<L: Line> Follow<L> {
             return Step::Give(Followed::Publication(at.epoch));
         }
         match self.reading.clone() {
-            Some((line, reader)) => self.read(now, epochs, &line, reader, id),
+            Some((buffer, reader)) => self.read(now, epochs, &buffer, reader, id),
             None => self.look_up(now, epochs, at),
         }
     }
 
     /// Whether this node has just heard of a publication that belongs before the subscriber's present one. The subscriber does
     /// not go back for it, since a position could not say which publications it has read.
-    fn has_passed_over(&mut self, epochs: &Epochs<L>) -> bool {
+    fn has_passed_over(&mut self, epochs: &Epochs<B>) -> bool {
         let archive = &epochs.archive;
         if self.heard == archive.heard && self.announced == Some(self.next.epoch) {
             return false;
@@ -239,47 +239,47 @@ impl<L: Line> Follow<L> {
     }
 
     /// Finds the first position of a durable subscriber that started without one.
-    fn begin(&mut self, epochs: &mut Epochs<L>, start: Start) -> Step {
+    fn begin(&mut self, epochs: &mut Epochs<B>, start: Start) -> Step {
         let step = if !matches!(start, Start::Id(_)) && self.is_at_new_beginning(epochs) {
             // This node may have missed publications before that one, so the subscriber advances to it as it would from any other
             // publication.
             Step::Again
-        } else if let Some((line, reader)) = epochs.take_reader(self.place) {
-            self.next = Position::new(line.epoch(), line.with(|track| track.reader_id(reader)));
-            self.generation = epochs.current(self.place).is_none().then_some(epochs.generation);
-            self.reading = Some((line, reader));
+        } else if let Some((buffer, reader)) = epochs.take_reader(self.subscriber) {
+            self.next = Position::new(buffer.epoch(), buffer.with(|track| track.reader_id(reader)));
+            self.generation = epochs.current(self.subscriber).is_none().then_some(epochs.generation);
+            self.reading = Some((buffer, reader));
             Step::Again
-        } else if let Some(ended) = epochs.line() {
+        } else if let Some(ended) = epochs.buffer() {
             self.next = Position::after(ended.epoch());
             Step::Give(Followed::Placed)
         } else {
             return Step::Wait(None);
         };
         self.first = First::New;
-        epochs.set_has_position(self.place);
+        epochs.set_has_position(self.subscriber);
         step
     }
 
     /// Whether the subscriber's first reader waits at the beginning of a publication that has begun since it subscribed.
-    fn is_at_new_beginning(&self, epochs: &Epochs<L>) -> bool {
-        let Some((line, reader)) = epochs.current(self.place) else { return false };
-        epochs.archive.has_begun_since(line.epoch(), self.subscribed_at)
-            && line.with(|track| track.reader_id(*reader)) == 0
+    fn is_at_new_beginning(&self, epochs: &Epochs<B>) -> bool {
+        let Some((buffer, reader)) = epochs.current(self.subscriber) else { return false };
+        epochs.archive.has_begun_since(buffer.epoch(), self.subscribed_at)
+            && buffer.with(|track| track.reader_id(*reader)) == 0
     }
 
-    fn read(&mut self, now: Instant, epochs: &Epochs<L>, line: &L, reader: ReaderId, id: u64) -> Step {
-        line.ack(now, reader, id);
+    fn read(&mut self, now: Instant, epochs: &Epochs<B>, buffer: &B, reader: ReaderId, id: u64) -> Step {
+        buffer.ack(now, reader, id);
         let (read, skips) =
-            line.with(|track| (track.read(reader), track.mode() == Mode::Live && track.keep().is_none()));
+            buffer.with(|track| (track.read(reader), track.mode() == Mode::Live && track.keep().is_none()));
         match read {
             Read::Frame(Frame::Chunk(chunk)) => self.ahead.extend(self.assembler.take_ropes(&chunk)),
             // On a plain live track a durable subscriber skips as every subscriber does.
-            Read::Frame(Frame::Gap { from, to }) if skips && line.with(|track| track.end() != Some(to)) => {
+            Read::Frame(Frame::Gap { from, to }) if skips && buffer.with(|track| track.end() != Some(to)) => {
                 self.advance(to);
                 return Step::Give(Followed::Gap(from, to));
             }
-            Read::Wait if self.generation == Some(epochs.generation) && Self::may_grow(epochs, line, id) => {
-                return self.wait_for_object(now, epochs, line);
+            Read::Wait if self.generation == Some(epochs.generation) && Self::may_grow(epochs, buffer, id) => {
+                return self.wait_for_object(now, epochs, buffer);
             }
             Read::Frame(Frame::Gap { .. }) | Read::Wait | Read::Ended | Read::CutOff => self.close_reader(now),
             Read::Frame(_) => {}
@@ -288,15 +288,15 @@ impl<L: Line> Follow<L> {
     }
 
     /// Waits for the tree. A position beyond the ring is checked at the origin, or the objects up to it would pass unseen.
-    fn wait_for_object(&mut self, now: Instant, epochs: &Epochs<L>, line: &L) -> Step {
+    fn wait_for_object(&mut self, now: Instant, epochs: &Epochs<B>, buffer: &B) -> Step {
         let at = self.next;
-        if at.id <= line.with(|track| track.ring().next().id) {
+        if at.id <= buffer.with(|track| track.ring().next().id) {
             return Step::Wait(Some(Need::Newer));
         }
-        if !epochs.archive.is_answered(self.place, at) {
+        if !epochs.archive.is_answered(self.subscriber, at) {
             return Step::Wait(Some(Need::Hole));
         }
-        match epochs.archive.origin_next(self.place, at, self.joined) {
+        match epochs.archive.origin_next(self.subscriber, at, self.joined) {
             Some(next) if next < at.id => self.rewind(now, next),
             _ => Step::Wait(Some(Need::Newer)),
         }
@@ -309,28 +309,29 @@ impl<L: Line> Follow<L> {
         Step::Give(Followed::Forgotten)
     }
 
-    /// Whether the tree may still bring object `id` of `line`.
-    fn may_grow(epochs: &Epochs<L>, line: &L, id: u64) -> bool {
-        if epochs.line().is_none_or(|current| current.epoch() != line.epoch()) {
+    /// Whether the tree may still bring object `id` of `buffer`.
+    fn may_grow(epochs: &Epochs<B>, buffer: &B, id: u64) -> bool {
+        if epochs.buffer().is_none_or(|current| current.epoch() != buffer.epoch()) {
             return false;
         }
-        if epochs.archive.is_superseded(line.epoch(), None) {
+        if epochs.archive.is_superseded(buffer.epoch(), None) {
             return false;
         }
-        let extent = epochs.archive.extent(line.epoch(), Some(line));
+        let extent = epochs.archive.extent(buffer.epoch(), Some(buffer));
         extent.ending.is_none() || id < extent.next
     }
 
     /// Decides what follows at `at`, which lies within a publication.
-    fn look_up(&mut self, now: Instant, epochs: &mut Epochs<L>, at: Position) -> Step {
-        let line = epochs.stored(at.epoch).cloned();
-        let extent = epochs.archive.extent(at.epoch, line.as_ref());
+    fn look_up(&mut self, now: Instant, epochs: &mut Epochs<B>, at: Position) -> Step {
+        let buffer = epochs.stored(at.epoch).cloned();
+        let extent = epochs.archive.extent(at.epoch, buffer.as_ref());
         let mut resumes_at = extent.next;
-        if let Some(line) = &line {
-            let (held, ring_next) = (self.first_readable(line, at.id), line.with(|track| track.ring().verified().id));
-            let may_grow = Self::may_grow(epochs, line, at.id);
+        if let Some(buffer) = &buffer {
+            let (held, ring_next) =
+                (self.first_readable(buffer, at.id), buffer.with(|track| track.ring().verified().id));
+            let may_grow = Self::may_grow(epochs, buffer, at.id);
             if held == Some(at.id) || may_grow && at.id >= ring_next {
-                self.open_reader(now, epochs, line, at.id);
+                self.open_reader(now, epochs, buffer, at.id);
                 return Step::Again;
             }
             match held {
@@ -350,39 +351,41 @@ impl<L: Line> Follow<L> {
             Some(Ending::Interrupted) => Followed::BrokenOff,
             None if self.successor(epochs, at.epoch).is_none() => {
                 // Discard earlier answers: they will be out of date by the time that a later publication appears.
-                epochs.archive.remove_waiter(self.place);
+                epochs.archive.remove_waiter(self.subscriber);
                 return Step::Wait(Some(Need::Newer));
             }
             // Another member may have further objects, or the end.
-            None if !epochs.archive.is_answered(self.place, at) => return Step::Wait(Some(Need::Hole)),
-            None if line.is_some_and(|line| line.with(|track| track.waits_in_store() && track.newest() == at.id)) => {
+            None if !epochs.archive.is_answered(self.subscriber, at) => return Step::Wait(Some(Need::Hole)),
+            None if buffer
+                .is_some_and(|buffer| buffer.with(|track| track.waits_in_store() && track.newest() == at.id)) =>
+            {
                 Followed::Complete
             }
             None => Followed::BrokenOff,
         };
-        epochs.close_readers_up_to(now, self.place, at.epoch);
+        epochs.close_readers_up_to(now, self.subscriber, at.epoch);
         self.leave(epochs, if extent.ending.is_some() { Position::after(at.epoch) } else { at });
         if self.wants_oldest { Step::Again } else { Step::Give(followed) }
     }
 
     /// Reports the objects from `at` to `resumes_at` as missing, once no other member has them either.
-    fn pass_hole(&mut self, now: Instant, epochs: &mut Epochs<L>, at: Position, resumes_at: u64) -> Step {
-        if !epochs.archive.is_searched(self.place, Position::new(at.epoch, resumes_at)) {
+    fn pass_hole(&mut self, now: Instant, epochs: &mut Epochs<B>, at: Position, resumes_at: u64) -> Step {
+        if !epochs.archive.is_searched(self.subscriber, Position::new(at.epoch, resumes_at)) {
             return Step::Wait(Some(Need::Hole));
         }
         self.advance(resumes_at);
         // A reader keeps the object after the gap from expiring, which would make a second gap.
-        if let Some(line) = epochs.stored(at.epoch).cloned()
-            && self.first_readable(&line, resumes_at) == Some(resumes_at)
+        if let Some(buffer) = epochs.stored(at.epoch).cloned()
+            && self.first_readable(&buffer, resumes_at) == Some(resumes_at)
         {
-            self.open_reader(now, epochs, &line, resumes_at);
+            self.open_reader(now, epochs, &buffer, resumes_at);
         }
         if self.wants_oldest { Step::Again } else { Step::Give(Followed::Gap(at.id, resumes_at)) }
     }
 
-    fn pass_to_successor(&mut self, epochs: &mut Epochs<L>, at: Position) -> Step {
+    fn pass_to_successor(&mut self, epochs: &mut Epochs<B>, at: Position) -> Step {
         if !at.is_before_all() && self.left_at(at.epoch).is_none() && epochs.archive.has_forgotten(at.epoch) {
-            if !epochs.archive.is_answered(self.place, at) {
+            if !epochs.archive.is_answered(self.subscriber, at) {
                 return Step::Wait(Some(Need::Successor));
             }
             self.leave(epochs, at);
@@ -391,12 +394,14 @@ impl<L: Line> Follow<L> {
         let Some(next) = self.successor(epochs, at.epoch) else {
             return Step::Wait(Some(Need::Newer));
         };
-        if !epochs.archive.is_answered(self.place, at) {
+        if !epochs.archive.is_answered(self.subscriber, at) {
             return Step::Wait(Some(Need::Successor));
         }
-        epochs.archive.remove_waiter(self.place);
+        epochs.archive.remove_waiter(self.subscriber);
         // A publication that began after the subscription is delivered from its beginning.
-        if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.subscribed_at) {
+        if epochs.has_reader(self.subscriber, next.epoch)
+            || epochs.archive.has_begun_since(next.epoch, self.subscribed_at)
+        {
             self.wants_oldest = false;
         }
         let is_after_publication = !at.is_before_all() && !self.wants_oldest;
@@ -412,7 +417,7 @@ impl<L: Line> Follow<L> {
     }
 
     /// Where the subscriber continues after the publication `epoch`, as far as this node knows.
-    fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Option<Position> {
+    fn successor(&self, epochs: &Epochs<B>, epoch: u64) -> Option<Position> {
         let has_begun = !self.next.is_before_all() && !self.wants_oldest;
         for later in epochs.archive.after(epoch) {
             if self.left_at(later).is_none() && (has_begun || self.may_be_first(epochs, later)) {
@@ -420,9 +425,9 @@ impl<L: Line> Follow<L> {
             }
         }
         // Whatever its place in the order, a publication comes next if it is running, or began while this subscriber was there.
-        let line = epochs.line().filter(|line| line.epoch() != epoch)?;
-        let current = line.epoch();
-        let is_new = epochs.has_reader(self.place, current);
+        let buffer = epochs.buffer().filter(|buffer| buffer.epoch() != epoch)?;
+        let current = buffer.epoch();
+        let is_new = epochs.has_reader(self.subscriber, current);
         if !is_new && epochs.archive.live != Some(current) {
             return None;
         }
@@ -430,14 +435,14 @@ impl<L: Line> Follow<L> {
             Some(left) => left,
             // The subscriber may have read any part of that publication before its restart.
             None if !is_new && epochs.archive.precedes(current, epoch) => {
-                Position::new(current, line.with(|track| track.ring().newest()))
+                Position::new(current, buffer.with(|track| track.ring().newest()))
             }
             None => Position::new(current, 0),
         };
         if entry.id().is_some() { Some(entry) } else { None }
     }
 
-    fn may_be_first(&self, epochs: &Epochs<L>, epoch: u64) -> bool {
+    fn may_be_first(&self, epochs: &Epochs<B>, epoch: u64) -> bool {
         let is_held = epochs.stored(epoch).is_some() || epochs.archive.is_offered(epoch);
         epochs.archive.has_begun_since(epoch, self.subscribed_at) || self.first == First::Held && is_held
     }
@@ -448,7 +453,7 @@ impl<L: Line> Follow<L> {
     }
 
     /// Leaves a publication. If the subscriber had gone back to it, the position returns to the furthest one.
-    fn leave(&mut self, epochs: &Epochs<L>, at: Position) {
+    fn leave(&mut self, epochs: &Epochs<B>, at: Position) {
         let mut furthest = at.epoch;
         for left in &self.left {
             if epochs.archive.precedes(furthest, left.epoch) {
@@ -465,15 +470,15 @@ impl<L: Line> Follow<L> {
         self.next.id = self.next.id.max(id);
     }
 
-    fn open_reader(&mut self, now: Instant, epochs: &mut Epochs<L>, line: &L, id: u64) {
-        self.reading = Some((line.clone(), epochs.open_for(now, self.place, line, Start::Id(id))));
+    fn open_reader(&mut self, now: Instant, epochs: &mut Epochs<B>, buffer: &B, id: u64) {
+        self.reading = Some((buffer.clone(), epochs.open_for(now, self.subscriber, buffer, Start::Id(id))));
         self.generation = Some(epochs.generation);
-        epochs.close_readers_up_to(now, self.place, line.epoch());
+        epochs.close_readers_up_to(now, self.subscriber, buffer.epoch());
     }
 
     fn close_reader(&mut self, now: Instant) {
-        if let Some((line, reader)) = self.reading.take() {
-            line.close(now, reader);
+        if let Some((buffer, reader)) = self.reading.take() {
+            buffer.close(now, reader);
         }
     }
 }

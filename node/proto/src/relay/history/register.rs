@@ -13,7 +13,7 @@ use std::{
 use banyan_gossip::TrackName;
 
 use super::{Ending, Extent, Held, Holdings};
-use crate::relay::{Epochs, Mode, Track, epochs::Line};
+use crate::relay::{Epochs, Mode, Track, epochs::Buffer};
 
 /// Maximum number of publications in a register: of all tracks, and of one track. The oldest are evicted.
 pub const REGISTERED_MAX: usize = 4096;
@@ -72,7 +72,14 @@ impl Register {
     }
 
     /// Adds the publications of `track` to those that this node knows of. The publication `current` is left out.
-    pub fn recall<L: Line>(&self, now: Instant, wall_ms: u64, track: &TrackName, current: u64, epochs: &mut Epochs<L>) {
+    pub fn recall<B: Buffer>(
+        &self,
+        now: Instant,
+        wall_ms: u64,
+        track: &TrackName,
+        current: u64,
+        epochs: &mut Epochs<B>,
+    ) {
         let Some(keys) = self.keys_of_track.get(track) else { return };
         let mut earlier = Vec::new();
         for entry in keys.iter().rev().map(|key| &self.entries[key]).filter(|entry| entry.epoch != current) {

@@ -194,7 +194,7 @@ impl LocalTrack {
     fn expects_origin(&self, now: Instant) -> bool {
         let state = self.shared.lock();
         let is_overdue = now >= self.joined + YOUNG && state.epochs.is_object_awaited();
-        state.origin_lost || state.epochs.line().is_some() || is_overdue
+        state.origin_lost || state.epochs.buffer().is_some() || is_overdue
     }
 
     /// Makes `buffer` this node's publication.
