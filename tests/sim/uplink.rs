@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use banyan_proto::Allowance;
+use banyan_proto::SendBufferLimit;
 
 use crate::{
     conn::{ConnId, Packet},
@@ -101,14 +101,14 @@ pub(crate) struct Unsent {
     gone: usize,
     /// It waits for its turn, or has it.
     has_turn: bool,
-    allowance: Allowance,
+    allowance: SendBufferLimit,
     /// The time since which a data stream waits for room.
     full_since: Option<Nanos>,
 }
 
 impl Default for Unsent {
     fn default() -> Self {
-        let allowance = Allowance::new(UNSENT_BYTES);
+        let allowance = SendBufferLimit::new(UNSENT_BYTES);
         Self { packets: VecDeque::new(), bytes: 0, gone: 0, has_turn: false, allowance, full_since: None }
     }
 }

@@ -26,10 +26,10 @@ pub use lag::{
     watch::{HoldupWatch, Reminders},
 };
 pub use relay::{
-    allowance::Allowance,
     assembler::Rope,
     epochs::SharedBuffer,
     history,
+    send_buffer::SendBufferLimit,
     track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
 };
 pub use time::{age_ms, ms};

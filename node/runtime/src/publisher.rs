@@ -325,7 +325,7 @@ impl Publisher {
         let now = Instant::now();
         if self.is_stored && how != Ending::Complete {
             if how == Ending::Paused {
-                self.buffer.lock().rest();
+                self.buffer.lock().suspend();
             }
             self.buffer.set_unread(false);
             self.buffer.set_detached(true);

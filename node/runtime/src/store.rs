@@ -49,11 +49,11 @@ impl Store {
     pub async fn wanted(&mut self) -> Option<u64> {
         while self.round.is_empty() {
             let (data, opened) = (self.buffer.data.count(), self.buffer.opened.count());
-            let (borrowers, is_behind) = {
+            let (store_readers, is_behind) = {
                 let track = self.buffer.lock();
-                (track.borrowers(), track.has_reader_behind())
+                (track.store_readers(), track.has_reader_behind())
             };
-            self.round.extend(borrowers.into_iter().map(|(reader, id)| (id, Requester::Reader(reader))));
+            self.round.extend(store_readers.into_iter().map(|(reader, id)| (id, Requester::Reader(reader))));
             while let Ok((id, reply)) = self.asks.try_recv() {
                 self.round.push_back((id, Requester::Fetch(reply)));
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    history::{Fetch, HistoryMessage, Lending, history_share},
+    history::{Fetch, FetchServer, HistoryMessage, history_share},
     mesh::{HandoverState, Replica},
     relay::{Decoder, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
 };
@@ -44,7 +44,7 @@ struct Serving {
     asker: u32,
     line: Line,
     /// `None` after the last frame.
-    lending: Option<Lending>,
+    lending: Option<FetchServer>,
     deadline: Nanos,
 }
 
@@ -198,7 +198,10 @@ impl World {
             return None;
         }
         let line = local.epochs.stored(opening.epoch)?.clone();
-        local.history.lendings.insert(conn, Serving { asker, line, lending: Some(Lending::new(opening)), deadline });
+        local
+            .history
+            .lendings
+            .insert(conn, Serving { asker, line, lending: Some(FetchServer::new(opening)), deadline });
         self.pump_kept(host, conn);
         Some(())
     }

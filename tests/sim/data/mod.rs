@@ -183,7 +183,7 @@ impl World {
             let mut news = local.orphan_watch.update(now, &process.mesh, track, line.epoch, &mut line.lock());
             news |= line.lock().handle_timeout(now);
             let (epoch, (oldest, next, is_partial)) = (line.epoch, line.bounds());
-            let brought: Vec<_> = if trial { line.lock().brought().collect() } else { Vec::new() };
+            let brought: Vec<_> = if trial { line.lock().stream_ends().collect() } else { Vec::new() };
             let bounds = (epoch, oldest, next, is_partial);
             // The ring of the epoch before says nothing about the one that the tree looks for now.
             if followed == Some(epoch) && std::mem::replace(&mut local.told, bounds) != bounds {

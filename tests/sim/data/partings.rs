@@ -26,7 +26,7 @@ impl Parting {
 }
 
 fn patience() -> Nanos {
-    TrackConfig::default().parting_timeout().as_nanos() as Nanos
+    TrackConfig::default().drain_timeout().as_nanos() as Nanos
 }
 
 impl World {

@@ -65,7 +65,7 @@ impl World {
     pub(crate) fn weigh(&mut self, host: u32, track: &TrackName) -> Option<()> {
         self.mesh(host).filter(|mesh| mesh.weighs_before_join(track))?;
         let local = self.track(host, track)?;
-        let is_news = local.epochs.buffer()?.lock().weighed_bytes() != local.sampled.arrived.1;
+        let is_news = local.epochs.buffer()?.lock().bytes_for_rate() != local.sampled.arrived.1;
         is_news.then(|| self.sample_now(host))
     }
 
@@ -104,8 +104,8 @@ impl World {
         if let Some(line) = epochs.buffer() {
             let mut ours = line.lock();
             ours.set_path(!feeds.is_empty(), levels);
-            ours.set_hurried(hurried);
-            let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.weighed_bytes()));
+            ours.set_at_full_speed(hurried);
+            let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.bytes_for_rate()));
             arrived = sampled.arrived.1 - if epoch == line.epoch { bytes } else { 0 };
         }
         let flows = feeds.values_mut().zip(peers).map(|(feeding, child)| {

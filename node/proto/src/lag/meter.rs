@@ -111,7 +111,7 @@ fn backlog_age(now: Instant, track: &Track, subscriber: &Progress) -> Duration {
 
 impl Gauge {
     /// Adds the durable subscribers that do not read the current publication: they have finished it, or have not reached it.
-    pub fn count_followers<B: Buffer>(&mut self, epochs: &Epochs<B>) {
+    pub fn count_durable_subscribers<B: Buffer>(&mut self, epochs: &Epochs<B>) {
         self.subscribers = self.subscribers.max(epochs.subscribers() as u64);
         let Some(buffer) = epochs.buffer() else { return };
         for (earlier, next) in epochs.archive.backlogs(buffer.epoch()) {

@@ -114,7 +114,7 @@ impl Feed {
                     send(Frame::End(end));
                 }
                 Read::CutOff if !ended => send(Frame::CutOff),
-                Read::Wait if track.is_resting() && !self.sent_suspension && !self.is_behind(track) => {
+                Read::Wait if track.is_suspended() && !self.sent_suspension && !self.is_behind(track) => {
                     self.sent_suspension = true;
                     send(Frame::Pause(track.newest()));
                 }
@@ -193,7 +193,7 @@ mod tests {
         let mut feed = Feed::new(now, &mut track, 9, Start::Oldest, 0);
         track.publish(now, b"a");
         fill(&mut feed, &mut track, 1_000);
-        track.handle_timeout(now + 3 * config.laggard);
+        track.handle_timeout(now + 3 * config.stall_timeout);
         assert_eq!(fill(&mut feed, &mut track, 1_000), (vec![Frame::CutOff], Filled { cut_off: true, acked: false }));
         assert_eq!(fill(&mut feed, &mut track, 1_000), (vec![], Filled { cut_off: true, acked: false }));
     }

@@ -5,7 +5,6 @@
 //! only its cursor. [`Track`] combines ring and readers, and explains how a reliable track avoids loss. The two ends of a data
 //! stream are a parent's [`Feed`], which sends, and a child's [`Pull`], which receives.
 
-pub(crate) mod allowance;
 pub(crate) mod assembler;
 mod delays;
 pub mod epochs;
@@ -19,6 +18,7 @@ pub mod opening;
 pub mod pull;
 pub mod ring;
 pub mod seal;
+pub(crate) mod send_buffer;
 pub mod track;
 pub mod window;
 

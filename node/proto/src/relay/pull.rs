@@ -271,12 +271,12 @@ impl Acks {
     }
 
     fn next_deadline(&self, now: Instant, track: &Track) -> Instant {
-        let delay = if self.is_slow_track && !track.is_hurried() { COALESCE_SLOW } else { COALESCE_DELAY };
+        let delay = if self.is_slow_track && !track.is_at_full_speed() { COALESCE_SLOW } else { COALESCE_DELAY };
         match self.last_ack_at {
             // Only leaves coalesce, or each level would add the delay again. A relay merely limits the rate of its
             // acknowledgements.
             Some(last) if track.readers(ReaderKind::Child) > 0 => last + delay / 4,
-            Some(last) if track.is_hurried() => last + delay,
+            Some(last) if track.is_at_full_speed() => last + delay,
             _ => now + delay,
         }
     }
@@ -334,10 +334,10 @@ mod tests {
 
     #[test]
     fn a_relay_passes_acknowledgements_on_at_once() {
-        for is_hurried in [true, false] {
+        for is_at_full_speed in [true, false] {
             let mut now = Instant::now();
             let (mut acks, mut track) = (Acks::default(), Track::new(TrackConfig::default(), Mode::Reliable, 0));
-            track.set_hurried(is_hurried);
+            track.set_at_full_speed(is_at_full_speed);
             let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
             acks.poll(now, &track);
             for (id, pause) in (0..).zip([COALESCE_DELAY, COALESCE_SLOW / 2, Duration::ZERO]) {

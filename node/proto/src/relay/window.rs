@@ -16,7 +16,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{allowance::Allowance, delays::Delays, frame::CHUNK_BYTES_MAX};
+use super::{delays::Delays, frame::CHUNK_BYTES_MAX, send_buffer::SendBufferLimit};
 
 /// The initial window. It is small because all children get this data before the tree has adapted to the uplinks, and the
 /// data delays control messages.
@@ -187,7 +187,7 @@ impl Window {
     /// The least window after the first. It holds what each level must receive before it passes anything on: a chunk, or a TLS
     /// record of small objects. A long chain would need many rounds of seconds to grow to that.
     fn least_bytes(&self) -> usize {
-        let each = self.largest.0.max(self.largest.1).max(Allowance::LEAST_BYTES).min(self.chunk_bytes_max());
+        let each = self.largest.0.max(self.largest.1).max(SendBufferLimit::LEAST_BYTES).min(self.chunk_bytes_max());
         LEAST_BYTES.max(each * usize::from(self.levels)).min(self.most)
     }
 
@@ -486,7 +486,7 @@ mod tests {
         for levels in [1, 32, 100, 250] {
             let mut window = Window::new(8 << 20);
             window.set_path(true, levels);
-            let chunk = window.chunk_bytes_max().min(Allowance::LEAST_BYTES);
+            let chunk = window.chunk_bytes_max().min(SendBufferLimit::LEAST_BYTES);
             assert!(chunk >= 8_000 && window.bytes() >= chunk * usize::from(levels), "{levels}: {window:?}");
         }
     }

@@ -146,7 +146,7 @@ impl Core {
             return false;
         };
         let state = buffer.lock();
-        state.is_resting() || state.end().is_some() && !state.is_interrupted()
+        state.is_suspended() || state.end().is_some() && !state.is_interrupted()
     }
 
     /// Whether the publication `epoch` stopped without an end marker: its publisher was interrupted, or its node is gone.

@@ -17,7 +17,7 @@ use std::{
 };
 
 use banyan_proto::{
-    Allowance, COPY_BELOW_BYTES,
+    COPY_BELOW_BYTES, SendBufferLimit,
     mesh::offload::Volume,
     relay::{Feed, Frame, feed::Filled},
     streams::Batch,
@@ -127,7 +127,7 @@ struct Sending<S> {
     /// The size of the last batch. 0 before the first one.
     filled_bytes: usize,
     /// The size limit of a batch, which adapts to the connection's throughput.
-    allowance: Allowance,
+    allowance: SendBufferLimit,
     /// When the current backlog began. Every batch since then has reached the size limit.
     behind_since: Option<Instant>,
     sent: Arc<Sent>,
@@ -144,7 +144,7 @@ impl<S> fmt::Debug for Feeder<S> {
 
 impl<S: AsyncWrite + Unpin> Feeder<S> {
     pub(crate) fn new(feed: Feed, stream: S, sent: Arc<Sent>, pace: Option<SharedPace>, is_remote: bool) -> Self {
-        let (batch, parts, allowance) = (Batch::default(), Parts::default(), Allowance::new(BATCH_BYTES));
+        let (batch, parts, allowance) = (Batch::default(), Parts::default(), SendBufferLimit::new(BATCH_BYTES));
         let sending = Sending {
             feed,
             stream,

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    history::{Fetch, Lending},
+    history::{Fetch, FetchServer},
     relay::{Decoder, Opening},
 };
 use banyan_system::pace::SharedPace;
@@ -42,7 +42,7 @@ pub(crate) async fn serve_fetch(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     yields: Option<SharedPace>,
 ) -> Result<(), DataError> {
-    let mut lending = Lending::new(opening);
+    let mut lending = FetchServer::new(opening);
     let mut bytes = BytesMut::new();
     let mut has_more = true;
     while has_more {

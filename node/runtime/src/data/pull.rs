@@ -109,7 +109,7 @@ async fn try_pull(
         track
     });
     let buffer = buffer.ok_or(DataError::OtherEpoch)?;
-    buffer.lock().wake();
+    buffer.lock().unsuspend();
     events.opened(begin).await;
     let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
     let signals = Signals::default();
@@ -256,7 +256,7 @@ async fn write_acks(
             AckStep::At(due) => Some(due),
             AckStep::Wait => None,
         };
-        let over = leaving.map(|(_, over)| over.min(progress_at + config.parting_timeout()));
+        let over = leaving.map(|(_, over)| over.min(progress_at + config.drain_timeout()));
         if over.is_some_and(|over| over <= Instant::now()) {
             return Err(DataError::TimedOut);
         }

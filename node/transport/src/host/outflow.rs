@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_proto::Allowance;
+use banyan_proto::SendBufferLimit;
 use banyan_system::{logging, platform::network::limit_unsent};
 use futures::io::{AsyncRead, AsyncWrite};
 use libp2p::tcp::tokio::TcpStream;
@@ -21,7 +21,7 @@ const UNSENT_BYTES_MAX: usize = 128 * 1024;
 pub(super) struct Outflow {
     socket: TcpStream,
     /// The current limit on unsent bytes; `None` for a loopback socket, which is not limited.
-    allowance: Option<Allowance>,
+    limit: Option<SendBufferLimit>,
     /// The time at which the socket became full, if it is full.
     full_since: Option<Instant>,
 }
@@ -30,27 +30,27 @@ impl Outflow {
     pub(super) fn new(socket: TcpStream) -> Self {
         let ends = socket.0.peer_addr().and_then(|peer| Ok((peer.ip(), socket.0.local_addr()?.ip())));
         let is_loopback = ends.is_ok_and(|(peer, local)| peer == local);
-        let allowance = (!is_loopback).then(|| Allowance::new(UNSENT_BYTES_MAX));
-        let outflow = Self { socket, allowance, full_since: None };
+        let limit = (!is_loopback).then(|| SendBufferLimit::new(UNSENT_BYTES_MAX));
+        let outflow = Self { socket, limit, full_since: None };
         outflow.set_limit();
         outflow
     }
 
     fn set_limit(&self) {
-        if let Some(Err(error)) = self.allowance.map(|allowed| limit_unsent(&self.socket.0, allowed.bytes() as u32)) {
+        if let Some(Err(error)) = self.limit.map(|allowed| limit_unsent(&self.socket.0, allowed.bytes() as u32)) {
             logging::debug!(%error, "more bytes than usual may wait in the system");
         }
     }
 
     /// Measures how long the socket stays full, and adapts the limit. Returns `written` unchanged.
     fn adapt_limit<T>(&mut self, written: Poll<T>) -> Poll<T> {
-        let Some(allowance) = &mut self.allowance else { return written };
+        let Some(limit) = &mut self.limit else { return written };
         if written.is_pending() {
             self.full_since.get_or_insert_with(Instant::now);
         } else if let Some(since) = self.full_since.take() {
-            let before = allowance.bytes();
-            allowance.on_full(since.elapsed());
-            if allowance.bytes() != before {
+            let before = limit.bytes();
+            limit.on_full(since.elapsed());
+            if limit.bytes() != before {
                 self.set_limit();
             }
         }

@@ -12,7 +12,7 @@ use banyan_gossip::{PeerId, RelayPolicy, Role, TrackName, table::Status};
 
 use crate::{
     mesh::{Mesh, TRACKS_MAX},
-    relay::history::{HistoryMessage, Taking},
+    relay::history::{HistoryMessage, TakeReply},
 };
 
 /// Interval at which the heir is asked for its progress.
@@ -60,12 +60,12 @@ impl Handover {
         Self { state, began: now, heir: None, tried: BTreeSet::new(), has_met_silence: false }
     }
 
-    pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, taking: Taking) {
+    pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, taking: TakeReply) {
         let Some(heir) = self.heir.as_mut().filter(|heir| heir.peer == from) else { return };
         match taking {
-            Taking::Copying => heir.heard = now,
-            Taking::Done => self.state = HandoverState::Done,
-            Taking::Refused => self.heir = None,
+            TakeReply::Copying => heir.heard = now,
+            TakeReply::Done => self.state = HandoverState::Done,
+            TakeReply::Refused => self.heir = None,
         }
     }
 

@@ -17,7 +17,7 @@ use crate::{
     relay::{
         Epochs,
         epochs::Buffer,
-        history::{HistoryMessage, Taking},
+        history::{HistoryMessage, TakeReply},
     },
 };
 
@@ -78,21 +78,21 @@ impl Replica {
         name: &TrackName,
         epochs: &Epochs<B>,
         giver: PeerId,
-    ) -> Taking {
+    ) -> TakeReply {
         let is_new = self.givers.remove(&giver).is_none();
         if self.handover.is_some() || mesh.tree(name).is_none() || !is_trusted(mesh, name, epochs, &giver) {
-            return Taking::Refused;
+            return TakeReply::Refused;
         }
         if let Some(search) = &mut self.search {
             if is_new {
                 // An earlier answer may lack the last objects of the stopping peer.
                 search.members.remove(&giver);
             } else if search.members.get(&giver).is_some_and(|member| member.failures >= FAILURES_MAX) {
-                return Taking::Refused;
+                return TakeReply::Refused;
             }
         }
         self.givers.insert(giver, now);
-        Taking::Copying
+        TakeReply::Copying
     }
 
     /// Takes charge of the objects of each stopping peer (*giver*) once all are copied, and tells that peer that it may stop.
@@ -110,7 +110,7 @@ impl Replica {
         for giver in served {
             self.givers.remove(&giver);
             self.take_charge(now, epochs);
-            mesh.send_history(giver, name, HistoryMessage::Taking(Taking::Done));
+            mesh.send_history(giver, name, HistoryMessage::Taking(TakeReply::Done));
         }
     }
 }

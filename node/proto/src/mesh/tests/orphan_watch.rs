@@ -26,7 +26,7 @@ impl Origin {
         world.run(Duration::from_secs(5));
         world.publish_and_subscribe(0);
         let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
-        track.set_hurried(true);
+        track.set_at_full_speed(true);
         Self { world, orphan_watch: OrphanWatch::default(), track }
     }
 

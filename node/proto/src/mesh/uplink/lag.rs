@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Flow, gauge::LagContext, recent::Recent};
-use crate::relay::allowance::Allowance;
+use crate::relay::SendBufferLimit;
 
 /// A child that is this far behind is late. A key frame or a retransmission causes less delay than this.
 pub(super) const LATE: Duration = Duration::from_millis(200);
@@ -19,7 +19,7 @@ const TREND: Duration = Duration::from_secs(4);
 /// A child whose lag reaches this fraction of the ring buffer's time span is about to lose objects.
 const RING_END: f64 = 0.9;
 /// Bytes that a new connection absorbs in its socket buffer and one batch. They are not counted as uplink traffic.
-const BUFFER_BYTES: u64 = 2 * Allowance::LEAST_BYTES as u64;
+const BUFFER_BYTES: u64 = 2 * SendBufferLimit::LEAST_BYTES as u64;
 
 /// The [`Flow::behind`] of a child whose oldest unsent object has this `age`, if its connection was `blocked` for so long in a
 /// sample of `period`. Objects that wait for the processor, and not for the connection, say nothing about a link.

@@ -83,12 +83,12 @@ impl Fetch {
 
 /// The holder's end of a fetch.
 #[derive(Debug)]
-pub struct Lending {
+pub struct FetchServer {
     next: u64,
     bytes: usize,
 }
 
-impl Lending {
+impl FetchServer {
     /// Begins to answer a fetch's opening.
     #[must_use]
     pub const fn new(opening: &Opening) -> Self {
@@ -106,7 +106,7 @@ impl Lending {
         if track.has_ever_had_store() && track.lacks(self.next) { Some(self.next) } else { None }
     }
 
-    /// As [`Lending::fill`], with the store's answer.
+    /// As [`FetchServer::fill`], with the store's answer.
     pub fn fill_from_store(&mut self, track: &Track, objects: StoredObjects, send: impl FnMut(Frame)) -> bool {
         // The ring buffer may still have objects whose file is gone.
         if let Some(held) = track.first_held(self.next).filter(|held| *held < objects.first) {

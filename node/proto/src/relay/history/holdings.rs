@@ -32,7 +32,7 @@ pub enum HistoryMessage {
     Take,
     /// The answer to [`HistoryMessage::Take`].
     #[serde(rename = "g")]
-    Taking(Taking),
+    Taking(TakeReply),
     /// Child to parent, and on to the origin: the progress of a named subscriber of a publication with a retention.
     #[serde(rename = "p")]
     Reached {
@@ -50,7 +50,7 @@ pub enum HistoryMessage {
 
 /// A node's progress with the objects that it was asked to take over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Taking {
+pub enum TakeReply {
     /// The node is still copying.
     #[serde(rename = "c")]
     Copying,

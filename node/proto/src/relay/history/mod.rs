@@ -36,9 +36,9 @@ pub(crate) use self::{
 };
 pub use self::{
     digest::{Digest, DigestError},
-    fetch::{Fetch, Lending},
+    fetch::{Fetch, FetchServer},
     follow::{Follow, Followed},
-    holdings::{HistoryMessage, Holdings, Taking},
+    holdings::{HistoryMessage, Holdings, TakeReply},
     losses::Losses,
     named::{AbsentSubscribers, NamedSubscribers, Reached, SubscriberReport},
     register::{REGISTERED_MAX, Register},

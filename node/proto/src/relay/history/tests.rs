@@ -10,7 +10,7 @@ use banyan_testkit::fresh_seeds;
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    Archive, Extent, Fetch, Held, Holdings, Keep, Lending, Losses, Position, Replay, holdings::PUBLICATIONS_MAX,
+    Archive, Extent, Fetch, FetchServer, Held, Holdings, Keep, Losses, Position, Replay, holdings::PUBLICATIONS_MAX,
 };
 use crate::relay::{
     Decoder, Frame, Mark, Mode, Pull, Start, Track, TrackConfig,
@@ -37,7 +37,7 @@ fn kept_origin(mode: Mode, keep: Keep) -> Track {
 /// Fetches `range` from `holder` into `track`, through the wire format.
 fn fetch(now: Instant, holder: &mut Track, track: &mut Track, range: (u64, u64)) {
     let mut fetch = Fetch::new(PeerId::from_key_bytes([1; 32]), 1, range);
-    let mut lending = Lending::new(&fetch.opening(TrackName::new("t").expect("valid")));
+    let mut lending = FetchServer::new(&fetch.opening(TrackName::new("t").expect("valid")));
     let mut wire = BytesMut::new();
     while lending.fill(holder, 10_000, |frame| frame.encode(&mut wire)) {}
     let mut decoder = Decoder::with_runs();

@@ -50,7 +50,7 @@ impl Chain {
         let relays = (0..RELAYS).map(|_| Track::new(TrackConfig::default(), Mode::Reliable, 0));
         let mut chain = Self { now: Instant::now(), members: Vec::new() };
         for mut track in [origin].into_iter().chain(relays) {
-            track.set_hurried(true);
+            track.set_at_full_speed(true);
             let (subscriber, _) = track.open_reader(chain.now, ReaderKind::Local, Start::Oldest);
             chain.members.push(Member { track, link: None, subscriber, is_stalled: false, consumed: 0 });
         }

@@ -230,7 +230,7 @@ fn a_pause_is_told_with_the_end() {
 #[test]
 fn a_header_has_no_weight_before_its_first_picture() {
     let mut camera = Camera::new(Mode::Live);
-    assert_eq!(camera.track.weighed_bytes(), 0);
+    assert_eq!(camera.track.bytes_for_rate(), 0);
     camera.run(3);
-    assert_eq!(camera.track.weighed_bytes(), camera.track.counters().bytes);
+    assert_eq!(camera.track.bytes_for_rate(), camera.track.counters().bytes);
 }

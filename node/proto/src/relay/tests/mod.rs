@@ -487,13 +487,13 @@ fn a_hopeless_laggard_is_cut_off_and_an_idle_reader_is_not() {
     let config = small_config();
     let mut track = Track::new_origin(config, Mode::Reliable);
     let (idle, _) = track.open_reader(now, ReaderKind::Local, Start::Oldest);
-    track.handle_timeout(now + 10 * config.laggard);
+    track.handle_timeout(now + 10 * config.stall_timeout);
     assert_eq!(track.read(idle), Read::Wait);
-    let now = now + 10 * config.laggard;
+    let now = now + 10 * config.stall_timeout;
     track.publish(now, &object(0, 10));
-    track.handle_timeout(now + config.laggard);
+    track.handle_timeout(now + config.stall_timeout);
     assert!(matches!(track.read(idle), Read::Frame(_)));
-    track.handle_timeout(now + config.laggard + Duration::from_millis(1));
+    track.handle_timeout(now + config.stall_timeout + Duration::from_millis(1));
     assert_eq!(track.read(idle), Read::CutOff);
     assert_eq!(track.stable(), 1, "it holds nobody up any more");
 }
@@ -548,7 +548,7 @@ fn an_acknowledgement_that_overtakes_the_parent_counts_once_it_has_caught_up() {
     assert_eq!(track.stable(), 3);
     while matches!(track.read(child), Read::Frame(_)) {}
     assert_eq!(track.stable(), 5);
-    track.handle_timeout(now + 10 * config.laggard);
+    track.handle_timeout(now + 10 * config.stall_timeout);
     assert_eq!(track.read(child), Read::Wait, "it is no laggard");
 }
 

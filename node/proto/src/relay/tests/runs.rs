@@ -121,7 +121,7 @@ fn of_a_run_that_is_partly_known_each_object_is_counted_as_what_it_is() {
     assert_eq!(track.push(now, 1, at(0), run(0, &[10, 20])), Push::Duplicate);
     let counters = track.counters();
     assert_eq!((counters.objects, counters.bytes, counters.duplicates), (5, 150, 4));
-    assert_eq!(track.brought().collect::<Vec<_>>(), [(1, 3), (2, 5)]);
+    assert_eq!(track.stream_ends().collect::<Vec<_>>(), [(1, 3), (2, 5)]);
     let switch = track.take_switch().expect("another parent delivered");
     assert_eq!((switch.ticket, switch.gap), (2, Duration::from_millis(5)));
 }

@@ -49,7 +49,7 @@ pub struct TrackConfig {
     /// Time for which a lost reader keeps its claim on a reliable track. An origin without other readers waits longer.
     pub hold: Duration,
     /// A reader of a reliable track is cut off if it consumes nothing for this long although objects are available.
-    pub laggard: Duration,
+    pub stall_timeout: Duration,
     /// The lag at which a reader of a live track skips to the newest start point (key frame). If the track has no start points,
     /// a child that stays above this lag skips to the newest object.
     pub behind_max: Duration,
@@ -61,7 +61,7 @@ impl Default for TrackConfig {
             ring: RingConfig::default(),
             window_bytes: RingConfig::default().bytes_max,
             hold: Duration::from_millis(1_500),
-            laggard: Duration::from_secs(30),
+            stall_timeout: Duration::from_secs(30),
             behind_max: Duration::from_secs(2),
         }
     }
@@ -71,7 +71,7 @@ impl TrackConfig {
     /// How long a child that has moved keeps the stream from its former parent open without acknowledging anything new. Giving
     /// up freezes the child's claim for [`Self::hold`], so the child first outlasts the claim of a lost node in its own subtree.
     #[must_use]
-    pub const fn parting_timeout(&self) -> Duration {
+    pub const fn drain_timeout(&self) -> Duration {
         self.hold.saturating_mul(2)
     }
 }
@@ -139,13 +139,13 @@ pub struct Track {
     stable_bytes: u64,
     window: Window,
     /// Whether the publisher sends at full speed, and so waits for acknowledgements.
-    hurried: bool,
+    at_full_speed: bool,
     counters: Counters,
     pieces: pieces::Pieces,
     /// The arrival time of the last stored chunk, and the ticket of the stream that delivered it.
     last_stored: Option<(Instant, u64)>,
     /// For each recent parent's stream: its ticket, and the id after its newest object.
-    brought: VecDeque<(u64, u64)>,
+    stream_ends: VecDeque<(u64, u64)>,
     switch: Option<Switch>,
 }
 
@@ -214,11 +214,11 @@ impl Track {
             stable: from,
             stable_bytes: 0,
             window: Window::new(config.window_bytes),
-            hurried: false,
+            at_full_speed: false,
             counters: Counters::default(),
             pieces: pieces::Pieces::default(),
             last_stored: None,
-            brought: VecDeque::new(),
+            stream_ends: VecDeque::new(),
             switch: None,
         };
         track.update_retention(from);
@@ -336,7 +336,7 @@ impl Track {
                     self.switch = Some(Switch { ticket, gap: now.saturating_duration_since(before) });
                 }
                 self.last_stored = Some((now, ticket));
-                self.wake();
+                self.unsuspend();
             }
             Push::Duplicate => self.counters.duplicates += completed,
             Push::Skipped => {}
@@ -345,20 +345,20 @@ impl Track {
     }
 
     fn record_stream_end(&mut self, ticket: u64, next: u64) {
-        match self.brought.iter_mut().find(|(known, _)| *known == ticket) {
-            Some((_, brought)) => *brought = (*brought).max(next),
+        match self.stream_ends.iter_mut().find(|(known, _)| *known == ticket) {
+            Some((_, stream_ends)) => *stream_ends = (*stream_ends).max(next),
             None => {
-                if self.brought.len() == PARENTS_MAX {
-                    self.brought.pop_front();
+                if self.stream_ends.len() == PARENTS_MAX {
+                    self.stream_ends.pop_front();
                 }
-                self.brought.push_back((ticket, next));
+                self.stream_ends.push_back((ticket, next));
             }
         }
     }
 
     /// For each recent parent's stream: its ticket, and the id after its newest object, duplicates included.
-    pub fn brought(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.brought.iter().copied()
+    pub fn stream_ends(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.stream_ends.iter().copied()
     }
 
     /// Adds a header chunk, which the parent sends first if the stream starts after the header.

@@ -25,7 +25,7 @@ impl Track {
     pub fn may_publish_at(&self, now: Instant, length: usize) -> bool {
         // Do not grow the window while a subscriber is awaited: the stable mark then stalls although no reader is lost. Nor
         // grow it for a full-speed publisher, which waits anyway.
-        if self.awaited || self.hurried {
+        if self.awaited || self.at_full_speed {
             self.may_publish(length)
         } else {
             self.has_room(length, self.window.bytes_at(now))
@@ -33,7 +33,7 @@ impl Track {
     }
 
     fn has_room(&self, length: usize, window: usize) -> bool {
-        if self.ring.tail_bytes() >= TAIL_BYTES_MAX || self.forming && self.hurried {
+        if self.ring.tail_bytes() >= TAIL_BYTES_MAX || self.forming && self.at_full_speed {
             return false;
         }
         let fits = |bytes, most| bytes == 0 || bytes + length <= most;
@@ -92,8 +92,8 @@ impl Track {
 
     /// Sets whether the publisher sends at full speed, and so waits for acknowledgements. If so, acknowledgements
     /// are sent sooner.
-    pub const fn set_hurried(&mut self, hurried: bool) {
-        self.hurried = hurried;
+    pub const fn set_at_full_speed(&mut self, at_full_speed: bool) {
+        self.at_full_speed = at_full_speed;
     }
 
     /// Limits the ring to `bytes`, apart from objects that readers still need. If that is less than the ring's
@@ -102,22 +102,22 @@ impl Track {
         self.ring.set_share(bytes);
     }
 
-    /// Whether the publisher sends at full speed; see [`Track::set_hurried`].
+    /// Whether the publisher sends at full speed; see [`Track::set_at_full_speed`].
     #[must_use]
-    pub const fn is_hurried(&self) -> bool {
-        self.hurried
+    pub const fn is_at_full_speed(&self) -> bool {
+        self.at_full_speed
     }
 
     /// The bytes published so far, for estimating the track's rate. A header is not counted before its first video frame: it
     /// would make the video look like a low-rate track.
     #[must_use]
-    pub fn weighed_bytes(&self) -> u64 {
+    pub fn bytes_for_rate(&self) -> u64 {
         if self.marks.awaits_first_start() { 0 } else { self.counters.bytes }
     }
 
     /// Ends the publication normally; nothing is published after this.
     pub fn finish(&mut self) {
-        self.wake();
+        self.unsuspend();
         self.end = Some(self.ring.next().id);
     }
 
@@ -189,7 +189,7 @@ impl Track {
     /// Always `false` for a track that is published at full speed.
     #[must_use]
     pub const fn waits_for_orphans(&self) -> bool {
-        self.orphans && !self.hurried
+        self.orphans && !self.at_full_speed
     }
 
     /// Whether a subscriber that has not joined the tree yet is awaited; see [`Track::set_awaited`].

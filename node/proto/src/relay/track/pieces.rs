@@ -59,7 +59,7 @@ impl Track {
     #[must_use]
     pub fn piece_bytes(&self) -> Option<usize> {
         let bytes = self.pieces.bytes(self.counters.bytes);
-        if self.hurried || bytes == CHUNK_BYTES_MAX { None } else { Some(bytes) }
+        if self.at_full_speed || bytes == CHUNK_BYTES_MAX { None } else { Some(bytes) }
     }
 
     /// The payload bytes of the chunks of the next object.
@@ -100,7 +100,7 @@ mod tests {
             }
             assert_eq!(track.piece_bytes(), piece, "{rate} bytes a second");
         }
-        track.set_hurried(true);
+        track.set_at_full_speed(true);
         assert_eq!(track.piece_bytes(), None);
     }
 

@@ -37,20 +37,20 @@ impl Track {
 
     /// Suspends the publication: the publisher or its node stops gracefully, and the publication may continue later. The notice
     /// travels down the tree after the last object.
-    pub const fn rest(&mut self) {
+    pub const fn suspend(&mut self) {
         self.paused |= self.end.is_none();
     }
 
-    /// Whether the publication [is suspended](Track::rest), so that its publisher's absence is expected.
+    /// Whether the publication [is suspended](Track::suspend), so that its publisher's absence is expected.
     #[must_use]
-    pub const fn is_resting(&self) -> bool {
+    pub const fn is_suspended(&self) -> bool {
         self.paused && self.end.is_none()
     }
 
     /// Whether the publication is suspended, and loses nothing if it never goes on. A publisher without a store may have died
     /// with objects while its node was stopped.
     pub(in crate::relay) fn waits_in_store(&self) -> bool {
-        self.is_resting() && self.is_stored()
+        self.is_suspended() && self.is_stored()
     }
 
     /// Whether a reader that leaves the publication now may miss its last objects.
@@ -60,7 +60,7 @@ impl Track {
     }
 
     /// Ends the suspension. A parent says anew on each stream whether the publication is suspended.
-    pub const fn wake(&mut self) {
+    pub const fn unsuspend(&mut self) {
         self.paused &= self.end.is_some();
     }
 
@@ -90,7 +90,7 @@ impl Track {
         self.origin = true;
         self.store = replayed.store.take();
         self.stable_bytes = self.ring.appended() - self.ring.bytes_from(self.stable) as u64;
-        self.wake();
+        self.unsuspend();
         self.follow_acks();
     }
 }
@@ -156,10 +156,10 @@ mod tests {
                 for id in first..end {
                     replayed.replay(now, id, &id.to_be_bytes(), Mark::Plain);
                 }
-                track.rest();
-                assert!(track.is_resting() && track.may_adopt(&replayed), "seed {seed}");
+                track.suspend();
+                assert!(track.is_suspended() && track.may_adopt(&replayed), "seed {seed}");
                 track.adopt(now, replayed);
-                assert_eq!((track.is_resting(), track.publish(now, &end.to_be_bytes())), (false, end), "seed {seed}");
+                assert_eq!((track.is_suspended(), track.publish(now, &end.to_be_bytes())), (false, end), "seed {seed}");
             }
             let (mut assembler, mut got) = (Assembler::default(), Vec::new());
             while let Read::Frame(Frame::Chunk(chunk)) = track.read(reader) {

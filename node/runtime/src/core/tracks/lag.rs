@@ -56,7 +56,7 @@ impl LocalTrack {
             holders: lag.watch.holders().iter().map(|holder| holder.name().to_owned()).collect(),
         };
         drop(track);
-        figures.gauge.count_followers(&self.shared.lock().epochs);
+        figures.gauge.count_durable_subscribers(&self.shared.lock().epochs);
         figures.gauge.missed = self.health.missed(now);
         Some(figures)
     }

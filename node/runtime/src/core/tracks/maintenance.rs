@@ -202,7 +202,7 @@ impl Core {
                 is_urgent |= buffer.held.is_running() || arrived >= LIGHT_BYTES_PER_S / 2;
             }
             if self.mesh.tree(track).is_some_and(Tree::on_trial) {
-                brought.extend(state.brought());
+                brought.extend(state.stream_ends());
                 has_grown = local.reported_bounds.2 != state.newest();
             }
             drop(state);
@@ -250,7 +250,7 @@ impl Core {
                 local.lookups = (now, times + 1);
                 self.host.find_providers(track_key(track));
             }
-            let rests = local.shared.buffer().is_some_and(|buffer| buffer.lock().is_resting());
+            let rests = local.shared.buffer().is_some_and(|buffer| buffer.lock().is_suspended());
             let is_missed = lost && local.published.is_none() && !finished && !rests && local.expects_origin(now);
             local.shared.set_origin_lost(is_missed);
         }
@@ -350,7 +350,7 @@ impl Core {
         if let Some(buffer) = local.published.take() {
             let mut state = buffer.lock();
             let objects = local.stored_objects.max(state.newest());
-            self.followers.note_stop(track, Stop { epoch: buffer.epoch, objects, is_orderly: state.is_resting() });
+            self.followers.note_stop(track, Stop { epoch: buffer.epoch, objects, is_orderly: state.is_suspended() });
             state.resign();
         }
         local.detached = None;

@@ -389,7 +389,7 @@ impl Core {
             let buffer = local.published.as_ref()?;
             buffer.shut();
             if local.is_resumable && !buffer.is_detached() {
-                buffer.lock().rest();
+                buffer.lock().suspend();
                 buffer.announce(Instant::now());
             }
             let state = buffer.lock();

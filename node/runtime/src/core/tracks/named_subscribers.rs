@@ -277,7 +277,7 @@ impl Core {
         let now = Instant::now();
         let local = self.tracks.get_mut(track)?;
         let buffer = local.published.as_ref().filter(|buffer| buffer.epoch == epoch && buffer.lock().is_stored())?;
-        buffer.lock().rest();
+        buffer.lock().suspend();
         buffer.announce(now);
         let mut lag = Lag::default();
         lag.track = track.to_string();

@@ -45,7 +45,7 @@ impl Core {
             return;
         }
         let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
-        if local.published.as_ref().is_some_and(|buffer| buffer.lock().weighed_bytes() != local.sampled.1) {
+        if local.published.as_ref().is_some_and(|buffer| buffer.lock().bytes_for_rate() != local.sampled.1) {
             local.idle = None;
             self.sample_now(Instant::now());
         }
@@ -90,8 +90,8 @@ impl LocalTrack {
             let (before, waited_before) = if epoch == buffer.epoch { (bytes, waited) } else { Default::default() };
             let mut state = buffer.lock();
             state.set_path(self.has_remote_child(), tree.map_or(0, Tree::height));
-            state.set_hurried(tree.is_some_and(|tree| tree.load().is_unpaced()));
-            self.sampled = (buffer.epoch, state.weighed_bytes(), buffer.held.total(now));
+            state.set_at_full_speed(tree.is_some_and(|tree| tree.load().is_unpaced()));
+            self.sampled = (buffer.epoch, state.bytes_for_rate(), buffer.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {
                 held = Duration::ZERO;

@@ -115,7 +115,7 @@ impl Track {
 
     /// The readers that wait for the store, each with the object that it needs.
     #[must_use]
-    pub fn borrowers(&self) -> Vec<(ReaderId, u64)> {
+    pub fn store_readers(&self) -> Vec<(ReaderId, u64)> {
         let waits =
             |reader: &Reader| !reader.is_in_object && reader.catch_up.from_store.is_empty() && !reader.has_moved;
         let waiting = self.readers.iter().filter(|(_, reader)| waits(reader)).map(|(name, it)| (*name, it.cursor.id()));
@@ -232,7 +232,7 @@ mod tests {
             let lost = 200..200 + rng.u64(..3);
             let (mut assembler, mut got, mut missed) = (Assembler::default(), Vec::new(), Vec::new());
             let mut read_slowly = |track: &mut Track| {
-                for (reader, wanted) in track.borrowers() {
+                for (reader, wanted) in track.store_readers() {
                     let first = if lost.contains(&wanted) { lost.end } else { wanted };
                     let objects: Vec<_> = (first..first + 5).take_while(|id| !lost.contains(id)).map(object).collect();
                     track.take_stored(
@@ -302,7 +302,7 @@ mod tests {
         while matches!(track.read(child), Read::Frame(_)) {}
         let sent = track.reader_id(child);
         assert!(track.waits_for_ack(child) && sent << 20 == config.window_bytes as u64);
-        track.handle_timeout(now + 3 * config.laggard);
+        track.handle_timeout(now + 3 * config.stall_timeout);
         track.ack(now, child, sent);
         assert!(matches!(track.read(child), Read::Frame(Frame::Chunk(chunk)) if chunk.id == sent));
     }

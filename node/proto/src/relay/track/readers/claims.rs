@@ -37,7 +37,7 @@ impl Track {
         // Keep the claim of the origin's last child, which may have moved below one of its own descendants. Without any claim,
         // the publisher would overrun every ring.
         let was_last = reader.kind == ReaderKind::Child && self.is_origin_alone();
-        if (hold || was_last && self.hurried) && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
+        if (hold || was_last && self.at_full_speed) && self.mode == Mode::Reliable && reader.has_claim() && !is_back {
             if self.lost_claims.len() == LOST_CLAIMS_MAX {
                 self.lost_claims.remove(0);
             }
@@ -98,7 +98,7 @@ impl Track {
     /// If the publisher is waiting, ends each lost child's claim for which `is_over(peer, time of the loss)` is
     /// true. Returns whether any claim ended.
     pub(crate) fn release_claims_if(&mut self, is_over: impl Fn(&PeerId, Instant) -> bool) -> bool {
-        if !self.hurried || self.is_origin_alone() {
+        if !self.at_full_speed || self.is_origin_alone() {
             return false;
         }
         let before = self.lost_claims.len();

@@ -561,13 +561,13 @@ impl Track {
             return self.skip_behind(now);
         }
         let has_exempted = self.exempt_readers();
-        let (newest, laggard, has_store) = (self.newest(), self.config.laggard, self.has_store());
+        let (newest, stall_timeout, has_store) = (self.newest(), self.config.stall_timeout, self.has_store());
         for reader in self.readers.values_mut() {
             if reader.acked >= newest || std::mem::take(&mut reader.advanced_in_read) {
                 reader.progress_at = now;
             }
             // A child may be waiting for its own stalled readers, so it gets twice the timeout.
-            let timeout = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
+            let timeout = if reader.kind == ReaderKind::Child { 2 * stall_timeout } else { stall_timeout };
             let may_hold_up = !has_store && !reader.is_exempt && !reader.is_passive;
             reader.cut_off |= may_hold_up && now.saturating_duration_since(reader.progress_at) > timeout;
         }

@@ -5,28 +5,28 @@
 
 use std::time::Duration;
 
-/// `(shortest, longest)` time that a writer should wait for buffer space. The allowance doubles after a shorter wait, and
+/// `(shortest, longest)` time that a writer should wait for buffer space. The limit doubles after a shorter wait, and
 /// halves after a longer one.
 const TARGET_WAIT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(50));
 
 /// The number of bytes that a connection may buffer. It starts at the minimum.
 #[derive(Debug, Clone, Copy)]
-pub struct Allowance {
+pub struct SendBufferLimit {
     bytes: usize,
     most: usize,
 }
 
-impl Allowance {
-    /// The minimum allowance: one TLS record.
+impl SendBufferLimit {
+    /// The minimum limit: one TLS record.
     pub const LEAST_BYTES: usize = 16 * 1024;
 
-    /// An allowance that may grow to `most` bytes.
+    /// A limit that may grow to `most` bytes.
     #[must_use]
     pub const fn new(most: usize) -> Self {
         Self { bytes: Self::LEAST_BYTES, most }
     }
 
-    /// The present allowance.
+    /// The present limit.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -50,10 +50,10 @@ mod tests {
 
     #[test]
     fn the_allowance_follows_the_rate_up_and_down() {
-        let mut allowance = Allowance::new(MOST);
+        let mut limit = SendBufferLimit::new(MOST);
         for (rate, bytes) in [(5e4, 16), (2e6, 32), (1e8, 128), (1e6, 32), (5e4, 16)] {
-            (0..10).for_each(|_| allowance.on_full(Duration::from_secs_f64(allowance.bytes() as f64 / rate)));
-            assert_eq!(allowance.bytes(), bytes * 1024, "{rate} bytes a second");
+            (0..10).for_each(|_| limit.on_full(Duration::from_secs_f64(limit.bytes() as f64 / rate)));
+            assert_eq!(limit.bytes(), bytes * 1024, "{rate} bytes a second");
         }
     }
 }
