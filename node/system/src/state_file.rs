@@ -146,7 +146,7 @@ impl StateFile {
     pub fn set_aside_from(&self, moved: &Path, reason: &dyn Display) -> Loss {
         let copy = copy_path(&self.path);
         match fs::rename(moved, &copy) {
-            Ok(()) => tell_damage(copy, reason),
+            Ok(()) => log_damage(copy, reason),
             Err(error) => self.mark_unreadable(format!("{reason}, and it cannot be set aside: {error}")),
         }
     }
@@ -162,7 +162,7 @@ impl StateFile {
         let _ = fs::remove_file(&copy);
         // A link needs no room on a full disk.
         match fs::hard_link(&self.path, &copy).or_else(|_| fs::copy(&self.path, &copy).map(drop)) {
-            Ok(()) => drop(tell_damage(copy, reason)),
+            Ok(()) => drop(log_damage(copy, reason)),
             Err(error) => {
                 logging::warn!(path = %self.path.display(), %reason, %error, "a file is damaged, and no copy can be kept");
             }
@@ -235,7 +235,7 @@ pub fn copy_path(path: &Path) -> PathBuf {
 }
 
 /// Logs that a damaged file has been set aside as `copy`.
-pub fn tell_damage(copy: PathBuf, reason: &dyn Display) -> Loss {
+pub fn log_damage(copy: PathBuf, reason: &dyn Display) -> Loss {
     logging::warn!(copy = %copy.display(), %reason, "a file is damaged, and is set aside");
     Loss::Damaged { copy }
 }

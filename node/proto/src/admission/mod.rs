@@ -20,17 +20,16 @@
 //! Removing a key revokes the access that it granted. The node repeats hello and answer on each open connection, and closes those
 //! on which no remaining key is proved. Open invitations are revoked when a key is removed, or another key comes into use.
 
-mod gate;
 pub(crate) mod handshake;
 pub(crate) mod invite;
 mod key;
 mod keyring;
+mod limiter;
 mod masked;
 
 #[cfg(test)]
 mod tests;
 
-pub use gate::Gate;
 pub use handshake::{
     ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, HELLO_BYTES, Listening, NotAdmitted, PROOF_BYTES, grant,
     read_grant,
@@ -38,4 +37,5 @@ pub use handshake::{
 pub use invite::{InvalidToken, Invite, InviteId, Token};
 pub use key::{Fingerprint, InvalidKey, MeshKey};
 pub use keyring::{INVITES_MAX, InvalidKeys, KEYS_MAX, Keyring, KeyringError};
+pub use limiter::FailureLimiter;
 pub use masked::without_secrets;

@@ -245,35 +245,35 @@ proptest! {
 #[test]
 fn a_host_that_fails_often_is_not_listened_to_for_a_while() {
     let mut now = Instant::now();
-    let mut gate = Gate::default();
+    let mut limiter = FailureLimiter::default();
     let [stranger, other]: [IpAddr; 2] = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse().expect("an address"));
     let mut heard = 0;
     for _ in 0..10_000 {
-        if gate.admits(now, stranger) {
+        if limiter.admits(now, stranger) {
             heard += 1;
-            gate.failed(now, stranger);
+            limiter.failed(now, stranger);
         }
         now += Duration::from_millis(1);
     }
     assert!((190..=210).contains(&heard), "100 at once and 10 a second: {heard}");
-    (0..100).for_each(|_| gate.failed(now, stranger));
-    assert!(gate.admits(now, other));
-    assert!(!gate.admits(now, "::ffff:192.0.2.1".parse().expect("an address")), "the same host");
-    gate.succeeded(now, stranger);
-    assert!(gate.admits(now, stranger));
+    (0..100).for_each(|_| limiter.failed(now, stranger));
+    assert!(limiter.admits(now, other));
+    assert!(!limiter.admits(now, "::ffff:192.0.2.1".parse().expect("an address")), "the same host");
+    limiter.succeeded(now, stranger);
+    assert!(limiter.admits(now, stranger));
     let network = |host: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, host]);
-    (0..100).for_each(|host| gate.failed(now, network(host)));
-    assert!(!gate.admits(now, network(4711)), "the same network");
+    (0..100).for_each(|host| limiter.failed(now, network(host)));
+    assert!(!limiter.admits(now, network(4711)), "the same network");
 }
 
 #[test]
 fn the_gate_remembers_a_bounded_number_of_hosts() {
     let now = Instant::now();
-    let mut gate = Gate::default();
+    let mut limiter = FailureLimiter::default();
     for host in 0..20_000u32 {
-        gate.failed(now, IpAddr::from(host.to_be_bytes()));
+        limiter.failed(now, IpAddr::from(host.to_be_bytes()));
     }
-    assert_eq!(gate.until.len(), 4096);
-    gate.failed(now + Duration::from_secs(1), IpAddr::from([1, 2, 3, 4]));
-    assert_eq!(gate.until.len(), 1, "what was forgotten makes room");
+    assert_eq!(limiter.until.len(), 4096);
+    limiter.failed(now + Duration::from_secs(1), IpAddr::from([1, 2, 3, 4]));
+    assert_eq!(limiter.until.len(), 1, "what was forgotten makes room");
 }

@@ -10,7 +10,7 @@ use banyan_proto::{
 };
 use banyan_system::{now_ms, random};
 use banyan_transport::{
-    host::{Authenticator, Stranger},
+    host::{Authenticator, RefusedPeer},
     keys::KeyError,
 };
 
@@ -79,8 +79,8 @@ impl Admission {
     }
 
     /// The nodes that were refused recently.
-    pub(crate) fn strangers(&self) -> Vec<Stranger> {
-        self.authenticator.strangers()
+    pub(crate) fn refused_peers(&self) -> Vec<RefusedPeer> {
+        self.authenticator.refused_peers()
     }
 
     /// Reads the key file again. Returns whether the keys have changed.

@@ -209,7 +209,7 @@ impl Problems {
     }
 
     /// Logs the problems whose delay has passed, and forgets old losses. The node calls this every few seconds.
-    pub fn tend(&self) {
+    pub fn handle_timeout(&self) {
         self.change(List::handle_time);
     }
 

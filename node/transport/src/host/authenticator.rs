@@ -17,8 +17,8 @@ use std::{
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::{
     admission::{
-        ANSWER_BYTES, Admitted, Binding, Dialing, Fingerprint, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring,
-        Listening, MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
+        ANSWER_BYTES, Admitted, Binding, Dialing, FailureLimiter, Fingerprint, GRANT_BYTES, HELLO_BYTES, InviteId,
+        Keyring, Listening, MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
     },
     hinting_nonce,
 };
@@ -29,7 +29,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{
     Stream,
-    strangers::{Stranger, Strangers},
+    refused_peers::{RefusedPeer, RefusedPeers},
     transport::Refused,
 };
 use crate::keys::{KeyError, KeyFileError, KeyStore};
@@ -50,8 +50,8 @@ struct Shared {
     store: Mutex<KeyStore>,
     /// Notified when a key is no longer accepted.
     removals: watch::Sender<()>,
-    gate: Mutex<Gate>,
-    strangers: Mutex<Strangers>,
+    limiter: Mutex<FailureLimiter>,
+    refused_peers: Mutex<RefusedPeers>,
     refused: AtomicU64,
     ignored: AtomicU64,
 }
@@ -143,13 +143,13 @@ impl Authenticator {
         lock(&self.0.keyring)
     }
 
-    fn gate(&self) -> MutexGuard<'_, Gate> {
-        lock(&self.0.gate)
+    fn limiter(&self) -> MutexGuard<'_, FailureLimiter> {
+        lock(&self.0.limiter)
     }
 
     /// Whether the rate limit allows an incoming connection from `host`. Counts the connection as ignored if not.
     pub(super) fn allows_incoming(&self, host: Option<IpAddr>) -> bool {
-        let heard = host.is_none_or(|host| self.gate().admits(Instant::now(), host));
+        let heard = host.is_none_or(|host| self.limiter().admits(Instant::now(), host));
         if !heard {
             self.0.ignored.fetch_add(1, Ordering::Relaxed);
         }
@@ -159,7 +159,7 @@ impl Authenticator {
     /// Records for the rate limit whether an incoming connection from `host` was admitted.
     pub(super) fn record_outcome(&self, host: IpAddr, admitted: bool) {
         let now = Instant::now();
-        if admitted { self.gate().succeeded(now, host) } else { self.gate().failed(now, host) }
+        if admitted { self.limiter().succeeded(now, host) } else { self.limiter().failed(now, host) }
     }
 
     /// The counts of refused connections.
@@ -170,13 +170,13 @@ impl Authenticator {
     }
 
     /// The nodes that were refused recently, and have not been admitted since.
-    pub fn strangers(&self) -> Vec<Stranger> {
-        lock(&self.0.strangers).recent(Instant::now())
+    pub fn refused_peers(&self) -> Vec<RefusedPeer> {
+        lock(&self.0.refused_peers).recent(Instant::now())
     }
 
     /// Marks the refused nodes that multicast DNS has found.
     pub(super) fn note_neighbours(&self, is_neighbour: impl Fn(&PeerId) -> bool) {
-        lock(&self.0.strangers).note_neighbours(is_neighbour);
+        lock(&self.0.refused_peers).note_neighbours(is_neighbour);
     }
 
     /// Runs the admission handshake on an outgoing connection.
@@ -187,7 +187,7 @@ impl Authenticator {
         if is_refused {
             return Err(self.refuse(muxer, peer, true).await);
         }
-        done.inspect(|()| lock(&self.0.strangers).admitted(&peer))
+        done.inspect(|()| lock(&self.0.refused_peers).admitted(&peer))
     }
 
     /// Runs the admission handshake on an incoming connection.
@@ -196,7 +196,7 @@ impl Authenticator {
     pub(super) async fn listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         let peer = binding.dialer;
         let Err(error) = self.try_listen(muxer, binding).await else {
-            lock(&self.0.strangers).admitted(&peer);
+            lock(&self.0.refused_peers).admitted(&peer);
             return Ok(());
         };
         if error.get_ref().is_some_and(|error| error.is::<NotAdmitted>()) {
@@ -227,7 +227,7 @@ impl Authenticator {
 
     /// Counts the refusal of `peer`, closes its connection, and returns the error for the transport.
     async fn refuse(&self, muxer: &mut StreamMuxerBox, peer: PeerId, was_dialled: bool) -> io::Error {
-        lock(&self.0.strangers).refused(Instant::now(), peer, was_dialled);
+        lock(&self.0.refused_peers).refused(Instant::now(), peer, was_dialled);
         self.0.refused.fetch_add(1, Ordering::Relaxed);
         let _ = poll_fn(|cx| muxer.poll_close_unpin(cx)).await; // at most a second
         io::Error::other(Refused::NotAdmitted)

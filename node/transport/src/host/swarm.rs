@@ -229,7 +229,7 @@ impl Driver {
         let ignored = refusals.ignored - before.ignored;
         if refused == 0 {
             logging::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
-        } else if self.authenticator.strangers().iter().any(|stranger| !stranger.is_neighbour) {
+        } else if self.authenticator.refused_peers().iter().any(|it| !it.is_neighbour) {
             logging::info!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
         }
     }

@@ -49,7 +49,7 @@ impl ListFile {
         let copy = state_file::copy_path(&root.join(self.path));
         let name = copy.file_name().unwrap_or_default().to_string_lossy();
         library.store().rename(self.path, &format!("{folder}/{name}"))?;
-        state_file::tell_damage(copy, &reason);
+        state_file::log_damage(copy, &reason);
         Ok(T::default())
     }
 

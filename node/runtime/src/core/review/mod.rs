@@ -16,7 +16,7 @@ use std::{
 use banyan_gossip::{Label, PeerId, table::Status as PeerStatus};
 use banyan_proto::{admission::Fingerprint, mesh::inspect};
 use banyan_system::{now_ms, problems::RESTART};
-use banyan_transport::host::{DialFailure, NetworkPaths, Protocol, Stranger};
+use banyan_transport::host::{DialFailure, NetworkPaths, Protocol, RefusedPeer};
 
 use super::{Core, links::DialFor};
 use crate::state::members::{self, SavedMembers};
@@ -57,7 +57,7 @@ impl Evidence {
 
 impl Core {
     /// Raises and clears the problems of the mesh and the tracks. `strangers` are the nodes that have failed admission.
-    pub(crate) fn review(&mut self, strangers: &[Stranger], own_keys: &[Fingerprint]) {
+    pub(crate) fn review(&mut self, strangers: &[RefusedPeer], own_keys: &[Fingerprint]) {
         self.note_keys(own_keys);
         // A node that stops loses its links and parents by design.
         if self.stopping {
@@ -102,7 +102,7 @@ impl Core {
         }
         self.review_tracks(now);
         self.end_abandoned_watches();
-        self.problems.tend();
+        self.problems.handle_timeout();
     }
 
     /// Stores what this node knows of its mesh, for its next start.
@@ -268,11 +268,11 @@ impl Core {
     }
 
     /// The `strangers` that matter: not those that have joined since, and not forgotten ones, which are locked out on purpose.
-    fn refused(&self, strangers: &[Stranger]) -> Vec<Refused> {
+    fn refused(&self, strangers: &[RefusedPeer]) -> Vec<Refused> {
         let contacts = self.book_saver.iter().flat_map(|saver| saver.book().contacts());
         let contacts: Vec<PeerId> = contacts.map(|(peer, _)| peer).collect();
         let mut refused = Vec::new();
-        for Stranger { peer, refused: at, was_dialled, is_neighbour } in strangers.iter().copied() {
+        for RefusedPeer { peer, refused: at, was_dialled, is_neighbour } in strangers.iter().copied() {
             let status = self.mesh.table().status(&peer);
             let has_joined =
                 status == Some(PeerStatus::Alive) && self.roster.since(&peer).is_some_and(|since| since > at);

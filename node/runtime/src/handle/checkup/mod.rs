@@ -125,7 +125,7 @@ impl Node {
     }
 
     async fn review_mesh(&self) -> Result<(), NodeError> {
-        let (strangers, keys) = (self.admission().strangers(), self.admission().fingerprints());
+        let (strangers, keys) = (self.admission().refused_peers(), self.admission().fingerprints());
         self.core.call(move |core| core.review(&strangers, &keys)).await
     }
 

@@ -230,7 +230,7 @@ async fn a_member_that_vanishes_in_the_handshake_is_no_refusal_but_a_dialer_with
     let mut b = Test::behind(admission.clone(), &[TCP], "lab", Limits::default()).await;
     leave_after_the_answer(&[1], &b).await;
     linked(&mut host(&[1], &[]).await, &mut b).await;
-    assert_eq!((admission.refusals().refused, admission.strangers().len()), (0, 0));
+    assert_eq!((admission.refusals().refused, admission.refused_peers().len()), (0, 0));
     let mut stranger = host(&[2], &[]).await;
     stranger.dial(None, &b.addresses);
     assert_eq!(stranger.failure().await, DialFailure::NotThisMesh);
@@ -247,7 +247,7 @@ async fn both_ends_count_another_mesh_that_has_the_same_key() {
         assert_eq!(a.failure().await, DialFailure::NotThisMesh);
         until_refused(&at_b).await;
         let seen =
-            [at_a, at_b].map(|authenticator| authenticator.strangers().pop().map(|it| (it.peer, it.was_dialled)));
+            [at_a, at_b].map(|authenticator| authenticator.refused_peers().pop().map(|it| (it.peer, it.was_dialled)));
         assert_eq!(seen, [Some((b.id(), true)), Some((a.id(), false))]);
     }
 }

@@ -9,12 +9,12 @@ use super::*;
 async fn garbage_on_the_port_hurts_nobody() {
     let (mut a, mut b) = (Test::start(&[]).await, Test::start(&[TCP]).await);
     let (mut at_a, mut at_b) = linked(&mut a, &mut b).await;
-    let mut strangers = Vec::new();
+    let mut refused_peers = Vec::new();
     for round in 0..50 {
         let mut stranger = TcpStream::connect(("127.0.0.1", port(&b.addresses[0]))).await.expect("accepted");
         let garbage: Vec<u8> = (0..round * 40).map(|_| fastrand::u8(..)).collect();
         let _ = tokio::io::AsyncWriteExt::write_all(&mut stranger, &garbage).await; // may be cut off
-        strangers.push(stranger);
+        refused_peers.push(stranger);
     }
     pass(&mut at_a.stream, &mut at_b.stream, b"undisturbed").await;
     let mut c = Test::start(&[]).await;

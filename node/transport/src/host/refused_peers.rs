@@ -8,13 +8,13 @@ use std::{
 use banyan_gossip::PeerId;
 
 /// Maximum number of nodes remembered, at about 100 bytes each.
-const STRANGERS_MAX: usize = 256;
+const PEERS_MAX: usize = 256;
 /// A refusal is forgotten after this time. A node that keeps trying does so at least every 30 s.
 const LIFETIME: Duration = Duration::from_secs(90);
 
 /// A node that has failed admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stranger {
+pub struct RefusedPeer {
     /// Its id.
     pub peer: PeerId,
     /// The time of the last refusal.
@@ -27,17 +27,17 @@ pub struct Stranger {
 
 /// The recent refusals, by node.
 #[derive(Debug, Default)]
-pub(super) struct Strangers(BTreeMap<PeerId, Stranger>);
+pub(super) struct RefusedPeers(BTreeMap<PeerId, RefusedPeer>);
 
-impl Strangers {
+impl RefusedPeers {
     /// Records that admission has failed on a connection with `peer`.
     pub(super) fn refused(&mut self, now: Instant, peer: PeerId, was_dialled: bool) {
         self.forget_old(now);
         if let Some(known) = self.0.get_mut(&peer) {
             known.refused = now;
             known.was_dialled |= was_dialled;
-        } else if self.0.len() < STRANGERS_MAX {
-            self.0.insert(peer, Stranger { peer, refused: now, was_dialled, is_neighbour: false });
+        } else if self.0.len() < PEERS_MAX {
+            self.0.insert(peer, RefusedPeer { peer, refused: now, was_dialled, is_neighbour: false });
         }
     }
 
@@ -48,19 +48,19 @@ impl Strangers {
 
     /// Marks the nodes that multicast DNS has found.
     pub(super) fn note_neighbours(&mut self, is_neighbour: impl Fn(&PeerId) -> bool) {
-        for stranger in self.0.values_mut() {
-            stranger.is_neighbour |= is_neighbour(&stranger.peer);
+        for known in self.0.values_mut() {
+            known.is_neighbour |= is_neighbour(&known.peer);
         }
     }
 
     /// The nodes that were refused recently.
-    pub(super) fn recent(&mut self, now: Instant) -> Vec<Stranger> {
+    pub(super) fn recent(&mut self, now: Instant) -> Vec<RefusedPeer> {
         self.forget_old(now);
         self.0.values().copied().collect()
     }
 
     fn forget_old(&mut self, now: Instant) {
-        self.0.retain(|_, stranger| now < stranger.refused + LIFETIME);
+        self.0.retain(|_, known| now < known.refused + LIFETIME);
     }
 }
 
@@ -76,24 +76,24 @@ mod tests {
 
     #[test]
     fn a_refusal_lasts_until_the_node_is_admitted_or_stops_trying() {
-        let (start, mut strangers) = (Instant::now(), Strangers::default());
+        let (start, mut refused_peers) = (Instant::now(), RefusedPeers::default());
         for number in 0..3 {
-            strangers.refused(start, peer(number), true);
+            refused_peers.refused(start, peer(number), true);
         }
-        strangers.admitted(&peer(0));
-        assert_eq!(strangers.recent(start).len(), 2);
+        refused_peers.admitted(&peer(0));
+        assert_eq!(refused_peers.recent(start).len(), 2);
         let refused = start + LIFETIME / 2;
-        strangers.refused(refused, peer(1), false);
-        let trying = Stranger { peer: peer(1), refused, was_dialled: true, is_neighbour: false };
-        assert_eq!(strangers.recent(start + LIFETIME), [trying]);
+        refused_peers.refused(refused, peer(1), false);
+        let trying = RefusedPeer { peer: peer(1), refused, was_dialled: true, is_neighbour: false };
+        assert_eq!(refused_peers.recent(start + LIFETIME), [trying]);
     }
 
     #[test]
     fn remembered_refusals_are_bounded() {
-        let (now, mut strangers) = (Instant::now(), Strangers::default());
-        for number in 0..=STRANGERS_MAX {
-            strangers.refused(now, peer(number), false);
+        let (now, mut refused_peers) = (Instant::now(), RefusedPeers::default());
+        for number in 0..=PEERS_MAX {
+            refused_peers.refused(now, peer(number), false);
         }
-        assert_eq!(strangers.recent(now).len(), STRANGERS_MAX);
+        assert_eq!(refused_peers.recent(now).len(), PEERS_MAX);
     }
 }

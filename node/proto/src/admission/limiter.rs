@@ -17,12 +17,12 @@ const HOSTS_MAX: usize = 4096;
 
 /// Counts recent failures per host in a leaky bucket. A host is an IPv4 address, or an IPv6 /64 network.
 #[derive(Debug, Default)]
-pub struct Gate {
+pub struct FailureLimiter {
     /// The time at which each host's last failure is forgotten.
     pub(super) until: BTreeMap<[u8; 8], Instant>,
 }
 
-impl Gate {
+impl FailureLimiter {
     /// Whether connections from `host` are accepted. Returns `false` if the host has failed too often.
     #[must_use]
     pub fn admits(&self, now: Instant, host: IpAddr) -> bool {
