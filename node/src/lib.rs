@@ -125,8 +125,10 @@ pub use {
         push::{Accept, Targets},
     },
     banyan_proto::{
-        history::{Keep, Position, PositionError},
-        relay::{Framing, Integrity, Mark, Mode},
+        relay::{
+            Framing, Integrity, Mark, Mode,
+            history::{Keep, Position, PositionError},
+        },
         views,
     },
     banyan_runtime::{

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    history::Register,
     mesh::{Mesh, Session},
+    relay::history::Register,
 };
 
 use crate::{

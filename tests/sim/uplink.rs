@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use banyan_proto::SendBufferLimit;
+use banyan_proto::relay::SendBufferLimit;
 
 use crate::{
     conn::{ConnId, Packet},

@@ -1,6 +1,6 @@
 //! A response's output buffer, which batches several small objects or holds one large object.
 
-use banyan_proto::Rope;
+use banyan_proto::relay::Rope;
 use bytes::{Bytes, BytesMut};
 
 /// Available objects are batched into one chunk up to this size, in bytes.

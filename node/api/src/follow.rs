@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 use axum::{body::Body, http::Uri, response::Response};
 use banyan_gossip::{Label, TrackName};
-use banyan_proto::{
+use banyan_proto::relay::{
     Rope,
     history::{Digest, Position},
 };

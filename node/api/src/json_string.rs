@@ -1,6 +1,6 @@
 //! A streaming encoder of a large payload as a JSON string. It works in small steps, so that a slow client holds no copy of it.
 
-use banyan_proto::Rope;
+use banyan_proto::relay::Rope;
 use bytes::Bytes;
 use data_encoding::BASE64;
 

@@ -11,8 +11,7 @@ use axum::{
     routing::any,
 };
 use banyan_proto::{
-    admission::{Fingerprint, KeyringError, MeshKey},
-    parse_invite_id,
+    admission::{Fingerprint, KeyringError, MeshKey, parse_invite_id},
     views::keys::{InstallRequest, InvitationList, InviteRequest, InviteView},
 };
 use banyan_runtime::INVITE_MAX;

@@ -8,9 +8,8 @@ use axum::{
 };
 use banyan_gossip::Label;
 use banyan_proto::{
-    history::Keep,
     mesh::RECEIVERS_MAX,
-    relay::{Integrity, Mode, OBJECT_BYTES_MAX},
+    relay::{Integrity, Mode, OBJECT_BYTES_MAX, history::Keep},
 };
 use banyan_runtime::{FollowFrom, Since, Start};
 use banyan_system::text;

@@ -12,8 +12,7 @@ use axum::{
 };
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    Rope,
-    history::Position,
+    relay::{Rope, history::Position},
     views::{
         View,
         topics::{ObjectView, Payload},

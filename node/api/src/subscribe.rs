@@ -21,7 +21,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
-use banyan_proto::Rope;
+use banyan_proto::relay::Rope;
 use banyan_runtime::{
     End, Item, Node, Start, SubscribeOptions, Subscriber, Taken,
     delivery::ledger::{Account, Written},

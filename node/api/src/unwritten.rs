@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use banyan_proto::history::Position;
+use banyan_proto::relay::history::Position;
 
 /// Maximum number of runs. Beyond it, the position of a client that confirms nothing is too low, until it has caught up.
 const RUNS_MAX: usize = 4096;

@@ -6,7 +6,7 @@
 pub mod admission;
 mod batch;
 pub mod count;
-mod lag;
+pub mod lag;
 pub mod mdns;
 pub mod mesh;
 pub mod relay;
@@ -14,22 +14,5 @@ pub mod streams;
 mod time;
 pub mod views;
 
-pub use admission::{
-    handshake::hinting_nonce,
-    invite::{invite_id_text, parse_invite_id},
-};
 pub use batch::COPY_BELOW_BYTES;
-pub use lag::{
-    Gauge,
-    judge::judge_lag,
-    meter::LagMeter,
-    watch::{HoldupWatch, Reminders},
-};
-pub use relay::{
-    assembler::Rope,
-    epochs::SharedBuffer,
-    history,
-    send_buffer::SendBufferLimit,
-    track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
-};
 pub use time::{age_ms, ms};

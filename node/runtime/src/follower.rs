@@ -6,9 +6,10 @@
 use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::Label;
-use banyan_proto::{
+use banyan_proto::relay::{
+    Framing,
+    epochs::SubscriberId,
     history::{self, Digest, Follow, Position},
-    relay::{Framing, epochs::SubscriberId},
 };
 use banyan_system::now_ms;
 use bytes::Bytes;

@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    history::{Keep, Replay},
-    relay::{Integrity, Mark, Mode, OBJECT_BYTES_MAX, Terms, Track},
+    relay::{
+        Integrity, Mark, Mode, OBJECT_BYTES_MAX, Terms, Track,
+        history::{Keep, Replay},
+    },
     views::delivery::Delivery,
 };
 use bytes::Bytes;

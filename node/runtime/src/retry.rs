@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_proto::history::{Fault, Resume, Step};
+use banyan_proto::relay::history::{Fault, Resume, Step};
 
 /// A publisher whose request to its node can be repeated by [`publish`].
 pub trait Retry: Send {

@@ -1,8 +1,10 @@
 //! A publisher that reconnects automatically after a restart of its node, by the rules of [`Resume`].
 
 use banyan_proto::{
-    history::{Fault, Resume, Step},
-    relay::Mark,
+    relay::{
+        Mark,
+        history::{Fault, Resume, Step},
+    },
     views::delivery::Delivery,
 };
 use bytes::Bytes;

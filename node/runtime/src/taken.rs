@@ -1,6 +1,6 @@
 //! A zero-copy item that a local reader takes from a track's ring buffer.
 
-use banyan_proto::Rope;
+use banyan_proto::relay::Rope;
 
 /// The next item `T` of a reader. An object stays in that buffer, so that any number of slow readers cost no more than one.
 #[derive(Debug)]

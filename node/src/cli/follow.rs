@@ -11,7 +11,7 @@ use banyan_api::{
     records::{Notice, NoticeKind, Record, RecordReader},
 };
 use banyan_gossip::TrackName;
-use banyan_proto::history::{Digest, Step};
+use banyan_proto::relay::history::{Digest, Step};
 use banyan_runtime::{ending::sleep_until_deadline, logfile::Overlap};
 use banyan_system::platform::Signal;
 use bytes::Bytes;

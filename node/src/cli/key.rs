@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_proto::{invite_id_text, parse_invite_id};
+use banyan_proto::admission::{invite_id_text, parse_invite_id};
 use banyan_runtime::INVITE_MAX;
 use banyan_system::{random, text};
 use banyan_transport::keys;

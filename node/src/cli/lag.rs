@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::{Reminders, relay::Mode};
+use banyan_proto::{lag::Reminders, relay::Mode};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use banyan_proto::history::Step;
+use banyan_proto::relay::history::Step;
 use banyan_runtime::logfile::{DiskFile, DiskFolder, Folder, Start};
 use banyan_system::{
     lock,

@@ -14,7 +14,7 @@ use banyan_api::{
     records::{Record, RecordReader},
 };
 use banyan_gossip::TrackName;
-use banyan_proto::history::Step;
+use banyan_proto::relay::history::Step;
 use banyan_system::lock;
 use bytes::Bytes;
 use tokio::{

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, time::Duration};
 
 use banyan_api::{records, socket, subscribe::DIGEST_HEADER};
 use banyan_gossip::TrackName;
-use banyan_proto::history::{Digest, Step};
+use banyan_proto::relay::history::{Digest, Step};
 use banyan_system::platform::local;
 use bytes::Bytes;
 use futures::stream;

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use banyan_proto::history::Fault;
+use banyan_proto::relay::history::Fault;
 
 use crate::views::ErrorView;
 

@@ -9,9 +9,9 @@ use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
-use banyan_proto::{
+use banyan_proto::relay::{
+    Mark,
     history::{Fault, Replay, Resume, Step},
-    relay::Mark,
 };
 use banyan_runtime::retry::{self, Retry};
 use bytes::{BufMut, Bytes, BytesMut};

@@ -3,12 +3,7 @@
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     mesh::{Input, offload::Volume},
-    relay::{
-        TrackConfig,
-        feed::{self, Feed},
-        frame::Frame,
-        opening::Opening,
-    },
+    relay::{Feed, Frame, Opening, TrackConfig, take_ack},
 };
 
 use super::{Line, LocalTrack, traffic::Stopwatch};
@@ -150,7 +145,7 @@ impl World {
             return;
         };
         if let Some(feeding) = local.feeds.get(&key) {
-            let _ = feed::take_ack(now, &mut feeding.line.lock(), feeding.feed.reader(), &frame);
+            let _ = take_ack(now, &mut feeding.line.lock(), feeding.feed.reader(), &frame);
         }
         self.stir(host, &track);
     }

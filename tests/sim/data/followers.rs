@@ -1,9 +1,10 @@
 //! Local followers: subscribers with a position, which read at their own pace. As `runtime/src/follower.rs`.
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
+use banyan_proto::relay::{
+    Start,
+    epochs::SubscriberId,
     history::{Follow, Followed, Position},
-    relay::{Start, epochs::SubscriberId},
 };
 
 use crate::{queue::MS, world::World};

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    history::{Fetch, FetchServer, HistoryMessage, history_share},
     mesh::{HandoverState, Replica},
-    relay::{Decoder, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
+    relay::{
+        Decoder, Frame, Opening, TrackConfig,
+        history::{Fetch, FetchServer, HistoryMessage},
+        memory::{RINGS_BYTES_MAX, history_share},
+    },
 };
 
 use super::{Line, LocalTrack};

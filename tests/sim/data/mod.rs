@@ -16,9 +16,8 @@ use std::{collections::BTreeMap, ops::Bound, time::Instant};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    history::Follow,
     mesh::{Input, OrphanWatch},
-    relay::{Epochs, Opening, epochs::SubscriberId},
+    relay::{Epochs, Opening, epochs::SubscriberId, history::Follow},
 };
 
 pub(crate) use self::{connections::DataConnections, resumable::Resumption};

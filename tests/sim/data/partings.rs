@@ -1,10 +1,7 @@
 //! Partings: streams from former parents, which owe this host nothing once it has consumed what the new parent may lack.
 
 use banyan_gossip::TrackName;
-use banyan_proto::relay::{
-    Frame, TrackConfig,
-    pull::{AckStep, Acks},
-};
+use banyan_proto::relay::{AckStep, Acks, Frame, TrackConfig};
 
 use super::Line;
 use crate::{conn::ConnId, queue::Nanos, world::World};

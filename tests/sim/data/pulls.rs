@@ -3,11 +3,7 @@
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     mesh::Input,
-    relay::{
-        Frame, Integrity, Opening, Pull, Terms, TrackConfig,
-        epochs::Publication,
-        pull::{AckStep, Acks, Begin},
-    },
+    relay::{AckStep, Acks, Begin, Frame, Integrity, Opening, Pull, Terms, TrackConfig, epochs::Publication},
 };
 
 use super::{Line, partings::Parting};

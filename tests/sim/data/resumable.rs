@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
+use banyan_proto::relay::{
+    Integrity, Mark, Mode, Terms, Track, TrackConfig,
     history::{Keep, Replay},
-    relay::{Integrity, Mark, Mode, Terms, Track, TrackConfig},
 };
 
 use super::Line;

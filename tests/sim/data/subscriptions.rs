@@ -2,9 +2,8 @@
 
 use banyan_gossip::TrackName;
 use banyan_proto::relay::{
-    Start,
+    Frame, Start,
     epochs::SubscriberId,
-    frame::Frame,
     track::{Assembler, Read},
 };
 

@@ -20,8 +20,8 @@
 //! Removing a key revokes the access that it granted. The node repeats hello and answer on each open connection, and closes those
 //! on which no remaining key is proved. Open invitations are revoked when a key is removed, or another key comes into use.
 
-pub(crate) mod handshake;
-pub(crate) mod invite;
+mod handshake;
+mod invite;
 mod key;
 mod keyring;
 mod limiter;
@@ -32,9 +32,9 @@ mod tests;
 
 pub use handshake::{
     ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, HELLO_BYTES, Listening, NotAdmitted, PROOF_BYTES, grant,
-    read_grant,
+    hinting_nonce, read_grant,
 };
-pub use invite::{InvalidToken, Invite, InviteId, Token};
+pub use invite::{InvalidToken, Invite, InviteId, Token, invite_id_text, parse_invite_id};
 pub use key::{Fingerprint, InvalidKey, MeshKey};
 pub use keyring::{INVITES_MAX, InvalidKeys, KEYS_MAX, Keyring, KeyringError};
 pub use limiter::FailureLimiter;

@@ -3,24 +3,25 @@
 //!
 //! Acknowledgements are a minimum over a subtree, so the origin cannot tell a stuck subscriber from the relays above it. Each
 //! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry (a mesh-wide query)
-//! collects the gauges, and the asker compares them with the origin's ([`judge`]). Nothing is sent unless a user asks, or a
+//! collects the gauges, and the asker compares them with the origin's ([`judge_lag`]). Nothing is sent unless a user asks, or a
 //! publisher keeps waiting ([`HoldupWatch`]).
 
-pub(crate) mod judge;
-pub(crate) mod meter;
+mod judge;
+mod meter;
 #[cfg(test)]
 mod tests;
 mod timeline;
-pub(crate) mod watch;
+mod watch;
 
 use std::time::Duration;
 
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
-#[cfg(doc)]
-use self::{meter::LagMeter, watch::HoldupWatch};
+pub use judge::judge_lag;
+pub use meter::LagMeter;
 use timeline::Timeline;
+pub use watch::{HoldupWatch, Reminders};
 
 /// A backlog or a silence is reported once it has lasted this long. The wait for a lost child, and the repair after it, are
 /// shorter.

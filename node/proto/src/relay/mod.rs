@@ -5,20 +5,20 @@
 //! only its cursor. [`Track`] combines ring and readers, and explains how a reliable track avoids loss. The two ends of a data
 //! stream are a parent's [`Feed`], which sends, and a child's [`Pull`], which receives.
 
-pub(crate) mod assembler;
+mod assembler;
 mod delays;
 pub mod epochs;
-pub mod feed;
+mod feed;
 pub mod frame;
 mod framing;
 pub mod history;
 pub mod marks;
 pub mod memory;
-pub mod opening;
-pub mod pull;
+mod opening;
+mod pull;
 pub mod ring;
 pub mod seal;
-pub(crate) mod send_buffer;
+mod send_buffer;
 pub mod track;
 pub mod window;
 
@@ -27,14 +27,19 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-pub use epochs::Epochs;
-pub use feed::Feed;
+pub use assembler::Rope;
+pub use epochs::{Epochs, shared::SharedBuffer};
+pub use feed::{Feed, Filled, NotAnAck, take_ack};
 pub use frame::{Decoder, Frame, FrameError};
 pub use framing::{Framing, UnknownFraming};
 pub use marks::Mark;
-pub use opening::{Opening, OpeningFrom};
-pub use pull::Pull;
-pub use track::{Start, Track, TrackConfig};
+pub use opening::{OPENING_BYTES_MAX, Opening, OpeningError, OpeningFrom};
+pub use pull::{AckStep, Acks, Begin, Pull, PullError};
+pub use send_buffer::SendBufferLimit;
+pub use track::{
+    Start, Track, TrackConfig,
+    backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
+};
 
 /// Largest object, in bytes.
 pub const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -10,7 +10,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    judge_lag,
+    lag::judge_lag,
     mesh::{Answers, Inquiry, Query, inspect},
     views::lag::Lag,
 };

@@ -18,14 +18,11 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
-    SharedBuffer,
+use banyan_proto::relay::{
+    Epochs, SharedBuffer, Start, Track,
+    epochs::{Late, Publication, SubscriberId},
     history::Losses,
-    relay::{
-        Epochs, Start, Track,
-        epochs::{Late, Publication, SubscriberId},
-        track::{ReaderId, ReaderKind, StoredObjects},
-    },
+    track::{ReaderId, ReaderKind, StoredObjects},
 };
 use banyan_system::{activity::Stopwatch, lock};
 use tokio::sync::{mpsc, oneshot};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_proto::relay::{
-    Decoder, Feed, Frame, Mode, Opening, feed,
+    Decoder, Feed, Frame, Mode, Opening, take_ack,
     track::{Owner, ReaderId},
 };
 use banyan_system::{
@@ -176,7 +176,7 @@ async fn read_acks(
             }
             let was_held = buffer.acking(|track| {
                 let was_held = track.waits_for_ack(reader);
-                feed::take_ack(Instant::now(), track, reader, &frame).map(|()| was_held)
+                take_ack(Instant::now(), track, reader, &frame).map(|()| was_held)
             })?;
             if was_held {
                 feeder.wake.notify();

@@ -17,9 +17,9 @@ use std::{
 };
 
 use banyan_proto::{
-    COPY_BELOW_BYTES, SendBufferLimit,
+    COPY_BELOW_BYTES,
     mesh::offload::Volume,
-    relay::{Feed, Frame, feed::Filled},
+    relay::{Feed, Filled, Frame, SendBufferLimit},
     streams::Batch,
 };
 use banyan_system::{

@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
+use banyan_proto::relay::{
+    Decoder, Opening,
     history::{Fetch, FetchServer},
-    relay::{Decoder, Opening},
 };
 use banyan_system::pace::SharedPace;
 use bytes::BytesMut;

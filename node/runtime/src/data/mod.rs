@@ -17,12 +17,7 @@ pub(super) mod sealer;
 
 use std::{io, time::Duration};
 
-use banyan_proto::relay::{
-    FrameError, Opening,
-    feed::NotAnAck,
-    opening::{OPENING_BYTES_MAX, OpeningError},
-    pull::PullError,
-};
+use banyan_proto::relay::{FrameError, NotAnAck, OPENING_BYTES_MAX, Opening, OpeningError, PullError};
 use banyan_system::writing::{WriteError, unless_stalled};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;

@@ -13,13 +13,9 @@ use std::{
 };
 
 use banyan_gossip::Keys;
-use banyan_proto::{
-    LIVE_ACK_BYTES, LIVE_ACK_INTERVAL,
-    relay::{
-        Decoder, Frame, Integrity, Mode, Opening, Pull, Terms, Track, TrackConfig,
-        pull::{AckStep, Acks, Begin, PullError},
-        seal::Scope,
-    },
+use banyan_proto::relay::{
+    AckStep, Acks, Begin, Decoder, Frame, Integrity, LIVE_ACK_BYTES, LIVE_ACK_INTERVAL, Mode, Opening, Pull, PullError,
+    Terms, Track, TrackConfig, seal::Scope,
 };
 use banyan_system::activity::Activity;
 use banyan_tree::notice_delay;

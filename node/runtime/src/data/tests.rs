@@ -7,10 +7,9 @@ use std::{
 
 use banyan_gossip::{Ed25519Keys, MeshName, TrackName};
 use banyan_proto::relay::{
-    Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig,
+    Begin, Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig,
     epochs::Publication,
     frame,
-    pull::Begin,
     ring::{Position, Push},
     seal::Scope,
 };

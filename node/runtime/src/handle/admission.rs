@@ -4,8 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::{
-    admission::{Fingerprint, Invite, InviteId, KeyringError, MeshKey, Token},
-    invite_id_text,
+    admission::{Fingerprint, Invite, InviteId, KeyringError, MeshKey, Token, invite_id_text},
     views::keys::{KeyView, KeysView, OpenInvitation},
 };
 use banyan_system::{now_ms, random};

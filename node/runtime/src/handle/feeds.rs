@@ -3,10 +3,7 @@
 //! A track's *members* are the nodes that subscribe to it or relay it.
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
-    history::Keep,
-    relay::{Mode, Track},
-};
+use banyan_proto::relay::{Mode, Track, history::Keep};
 use tokio::sync::mpsc;
 
 use super::node::Node;
@@ -32,8 +29,8 @@ impl Node {
     }
 
     /// Follows a track through all its publications, from a [`Start`](crate::Start) or a
-    /// [`Position`](banyan_proto::history::Position) on. Objects that this node lacks are fetched from the members that hold
-    /// them.
+    /// [`Position`](banyan_proto::relay::history::Position) on. Objects that this node lacks are fetched from the members that
+    /// hold them.
     ///
     /// # Errors
     /// As [`Node::subscribe`].

@@ -7,10 +7,7 @@ use std::{fs, io, path::Path};
 
 use banyan_files::library::{leave_transfers, set_records_aside};
 use banyan_gossip::PeerId;
-use banyan_proto::{
-    admission::{Fingerprint, Keyring, KeyringError, MeshKey, Token},
-    invite_id_text,
-};
+use banyan_proto::admission::{Fingerprint, Keyring, KeyringError, MeshKey, Token, invite_id_text};
 use banyan_system::{logging, platform::files::write_private, state_file::StateFile};
 use banyan_transport::{
     host::{self, Authenticator, Multiaddr, Protocol, RedeemError},

@@ -10,7 +10,7 @@
 use std::io;
 
 use banyan_gossip::TrackName;
-use banyan_proto::history::Position;
+use banyan_proto::relay::history::Position;
 use banyan_system::text::to_utf8;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

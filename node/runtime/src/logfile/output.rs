@@ -9,7 +9,7 @@
 use std::io;
 
 use banyan_gossip::TrackName;
-use banyan_proto::history::{Digest, Position};
+use banyan_proto::relay::history::{Digest, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{

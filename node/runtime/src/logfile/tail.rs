@@ -17,7 +17,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::history::Position;
+use banyan_proto::relay::history::Position;
 
 use super::{
     File, FileId, FileStat, Folder, History,

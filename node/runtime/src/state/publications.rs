@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::history::{REGISTERED_MAX, Register};
+use banyan_proto::relay::history::{REGISTERED_MAX, Register};
 use banyan_system::{
     logging, now_ms,
     platform::files::private,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::history::Digest;
+use banyan_proto::relay::history::Digest;
 use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile, Overlap};
 
 use crate::{

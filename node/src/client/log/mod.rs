@@ -15,7 +15,7 @@ use std::{
 
 use banyan_api::{publish::REPEATS_HEADER, store::STORE_HEADER, subscribe::PAUSED};
 use banyan_gossip::TrackName;
-use banyan_proto::history::{Fault, Resume, Step};
+use banyan_proto::relay::history::{Fault, Resume, Step};
 use banyan_runtime::{
     logfile::{DiskFile, DiskFolder, History, Publication, Start, Tail},
     retry::{self, Retry},

@@ -10,7 +10,7 @@ mod writer;
 use std::{io, sync::Arc, thread, time::Duration};
 
 use banyan_api::framing::{self, Delimiter, Framing};
-use banyan_proto::{history::Digest, relay::OBJECT_BYTES_MAX};
+use banyan_proto::relay::{OBJECT_BYTES_MAX, history::Digest};
 use banyan_runtime::logfile::Overlap;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::{

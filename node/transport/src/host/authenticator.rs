@@ -15,12 +15,9 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
-use banyan_proto::{
-    admission::{
-        ANSWER_BYTES, Admitted, Binding, Dialing, FailureLimiter, Fingerprint, GRANT_BYTES, HELLO_BYTES, InviteId,
-        Keyring, Listening, MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
-    },
-    hinting_nonce,
+use banyan_proto::admission::{
+    ANSWER_BYTES, Admitted, Binding, Dialing, FailureLimiter, Fingerprint, GRANT_BYTES, HELLO_BYTES, InviteId, Keyring,
+    Listening, MeshKey, NotAdmitted, PROOF_BYTES, grant, hinting_nonce, read_grant,
 };
 use banyan_system::{lock, logging, now_ms, random};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

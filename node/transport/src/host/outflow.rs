@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_proto::SendBufferLimit;
+use banyan_proto::relay::SendBufferLimit;
 use banyan_system::{logging, platform::network::limit_unsent};
 use futures::io::{AsyncRead, AsyncWrite};
 use libp2p::tcp::tokio::TcpStream;

@@ -3,9 +3,10 @@
 use std::fmt;
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
+use banyan_proto::relay::{
+    Start,
+    epochs::SubscriberId,
     history::{Followed, Position},
-    relay::{Start, epochs::SubscriberId},
 };
 
 use super::{

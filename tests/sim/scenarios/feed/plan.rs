@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_proto::{history::Keep, relay::Mode};
+use banyan_proto::relay::{Mode, history::Keep};
 
 use crate::queue::{MS, Nanos, SECOND};
 

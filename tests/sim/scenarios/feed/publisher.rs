@@ -1,9 +1,9 @@
 //! The publishing program: it reads a source, and resumes its publication on every new node of its host.
 
 use banyan_gossip::TrackName;
-use banyan_proto::{
+use banyan_proto::relay::{
+    Mark, Mode,
     history::{Keep, Replay},
-    relay::{Mark, Mode},
 };
 
 use super::{

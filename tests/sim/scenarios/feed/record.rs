@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::TrackName;
-use banyan_proto::history::Keep;
+use banyan_proto::relay::history::Keep;
 
 use super::plan::Plan;
 use crate::{

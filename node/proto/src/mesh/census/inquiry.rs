@@ -99,7 +99,7 @@ pub struct Statement {
     pub newest_ages_ms: BTreeMap<u8, u64>,
     /// For [`Inquiry::Lag`]: the node's progress, if it has the publication.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
-    pub gauge: Option<Box<crate::Gauge>>,
+    pub gauge: Option<Box<crate::lag::Gauge>>,
 }
 
 /// The statements of all nodes that an inquiry has reached.

@@ -8,7 +8,7 @@
 //! A later subscriber chooses its start. If the publication has already ended, that subscriber waits for the next one,
 //! unless it asks for the stored objects.
 
-mod shared;
+pub(super) mod shared;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -19,7 +19,6 @@ use std::{
 
 use banyan_gossip::Label;
 
-pub use self::shared::SharedBuffer;
 use super::{
     Mode, Start, Track,
     history::{Archive, Digest, Position, SubscriberReport},

@@ -45,7 +45,6 @@ pub use self::{
     replay::Replay,
     resume::{Fault, Resume, Step},
 };
-pub use super::memory::history_share;
 
 /// The retention of a publication: how much of it the members keep at least, within the node's memory budget for rings. They
 /// never hold less than they would without a retention.

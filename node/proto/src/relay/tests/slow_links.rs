@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{sealed::*, *};
-use crate::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
+use crate::relay::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
 
 const STEP: Duration = Duration::from_millis(10);
 /// A batch and the kernel's unsent bytes.

@@ -11,9 +11,11 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    history::{Fetch, HistoryMessage},
     mesh::{HandoverState, Replica},
-    relay::{Epochs, Opening},
+    relay::{
+        Epochs, Opening,
+        history::{Fetch, HistoryMessage},
+    },
     views::Event,
 };
 use banyan_system::{logging, now_ms};

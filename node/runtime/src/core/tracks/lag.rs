@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    Gauge, HoldupWatch, LagMeter,
+    lag::{Gauge, HoldupWatch, LagMeter},
     views::lag::{Lag, MemberLag},
 };
 

@@ -12,13 +12,12 @@ use std::{
 
 use banyan_gossip::{TrackName, backoff};
 use banyan_proto::{
-    history::history_share,
     mesh::{self, inspect},
     ms,
     relay::{
         Mode,
         epochs::YOUNG,
-        memory::{Holding, RINGS_BYTES_MAX, Shares},
+        memory::{Holding, RINGS_BYTES_MAX, Shares, history_share},
     },
     views::Event,
 };

@@ -24,9 +24,8 @@ use std::{
 
 use banyan_gossip::{Backoff, PeerId, TrackName};
 use banyan_proto::{
-    history::Position,
     mesh::{Mesh, OrphanWatch, RequestError, inspect, offload::Volume},
-    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, seal::Scope, track::Switch},
+    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, history::Position, seal::Scope, track::Switch},
     views::Tracks,
 };
 use banyan_transport::host::Stream;

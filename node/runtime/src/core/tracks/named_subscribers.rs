@@ -14,7 +14,7 @@ use std::{
 
 use banyan_gossip::{Label, TrackName};
 use banyan_proto::{
-    history::{AbsentSubscribers, NamedSubscribers, Position, Reached},
+    relay::history::{AbsentSubscribers, NamedSubscribers, Position, Reached},
     views::lag::{FollowerLag, Lag},
 };
 use banyan_system::{

@@ -13,7 +13,7 @@ use std::{
 use banyan_gossip::{PeerId, Role, TrackName};
 use banyan_proto::{
     mesh,
-    relay::{Integrity, Opening, Terms, epochs, pull::Begin, track::ReaderId},
+    relay::{Begin, Integrity, Opening, Terms, epochs, track::ReaderId},
 };
 use banyan_system::logging;
 use banyan_transport::host::{Multiaddr, Stream};

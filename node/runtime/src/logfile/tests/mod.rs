@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::{history::Position, relay::OBJECT_BYTES_MAX};
+use banyan_proto::relay::{OBJECT_BYTES_MAX, history::Position};
 use banyan_testkit::fresh_seeds;
 use fastrand::Rng;
 

@@ -202,7 +202,7 @@ async fn leave_after_the_answer(keys: &[u8], listener: &Test) {
     let (_, mut muxer) = within(dialling).await.expect("it connects");
     let mut stream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.expect("a stream");
     let binding = super::super::authenticator::binding(&"lab".parse().expect("a name"), listener.id(), listener.id());
-    let nonce = banyan_proto::hinting_nonce([7; 32], &authenticator(keys).keyring());
+    let nonce = banyan_proto::admission::hinting_nonce([7; 32], &authenticator(keys).keyring());
     let (_, hello) = banyan_proto::admission::Dialing::new(binding, nonce, None);
     let exchange = async {
         stream.write_all(&hello).await?;
