@@ -92,7 +92,7 @@ async fn an_interrupted_publication_has_no_end_and_its_subscribers_go_on_with_th
             items.push(within("the next item", subscriber.next()).await);
         }
         items.retain(|item| !matches!(item, Item::OriginLost(false)));
-        assert!(matches!(items[..], [Item::Epoch { .. }, Item::Object { id: 0, .. }, Item::End(_)]), "{items:?}");
+        std::assert_matches!(items[..], [Item::Epoch { .. }, Item::Object { id: 0, .. }, Item::End(_)]);
     }
 }
 
@@ -111,9 +111,9 @@ async fn that_the_origin_is_lost_is_said_of_each_interrupted_publication() {
         }
         if round > 0 {
             let begins = items.drain(..2);
-            assert!(matches!(begins.as_slice(), [Item::OriginLost(false), Item::Epoch { .. }]), "{begins:?}");
+            std::assert_matches!(begins.as_slice(), [Item::OriginLost(false), Item::Epoch { .. }]);
         }
-        assert!(matches!(items[..], [Item::Object { id: 0, .. }, Item::Gap { from: 1, to: 2 }, _]), "{items:?}");
+        std::assert_matches!(items[..], [Item::Object { id: 0, .. }, Item::Gap { from: 1, to: 2 }, _]);
     }
 }
 
@@ -210,7 +210,7 @@ async fn of_two_publications_in_quick_succession_whoever_waits_gets_the_first() 
             let first = loop {
                 match within("the first object", subscriber.next()).await {
                     Item::Object { payload, .. } => break payload,
-                    other => assert!(matches!(other, Item::OriginLost(_)), "{other:?}"),
+                    other => std::assert_matches!(other, Item::OriginLost(_)),
                 }
             };
             assert_eq!(first, "first", "{name}");

@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(place(&disk, "p", &version_file).expect("is there"), "p/Version.INI");
         write_new(&disk, "p/version.ini", b"version=2").expect("writes");
         let outcome = scan(&disk, "p", &mut Index::default(), LATER, |_| true);
-        assert!(matches!(outcome, Err(ScanError::Manifest(ManifestError::Collision(_)))), "{outcome:?}");
+        std::assert_matches!(outcome, Err(ScanError::Manifest(ManifestError::Collision(_))));
     }
 
     #[test]

@@ -279,7 +279,7 @@ fn sparse_files_are_expanded() {
         pax(&one, b"1\n0\n", "x"),
     ] {
         let outcome = unpacked("x.tar.zst", &unknown);
-        assert!(matches!(outcome, Err(UnpackError::Archive { .. })), "{outcome:?}");
+        std::assert_matches!(outcome, Err(UnpackError::Archive { .. }));
     }
 }
 
@@ -326,10 +326,7 @@ fn names_of_windows_archives_are_understood() {
     // Russian, in small and capital letters, and Japanese: what they mean is not known.
     for name in [&b"\x8f\xe0\xa8\xa2\xa5\xe2"[..], b"\x8c\x8e\x91\x8a\x82\x80", b"\x83e\x83X\x83g"] {
         let outcome = unpacked("x.zip", &zip_of_windows(name, None));
-        assert!(
-            matches!(outcome, Err(UnpackError::Archive { ref reason, .. }) if reason.contains("UTF-8")),
-            "{outcome:?}"
-        );
+        std::assert_matches!(outcome, Err(UnpackError::Archive { ref reason, .. }) if reason.contains("UTF-8"));
     }
     for name in [&b"..\\x"[..], b"C:\\x", b"\\x"] {
         assert!(matches!(unpacked("x.zip", &zip_of_windows(name, None)), Err(UnpackError::Path(_))), "{name:?}");

@@ -252,6 +252,6 @@ fn a_message_above_the_packet_size_of_a_subscriber_is_dropped_with_one_warning()
     }
     assert_eq!(payloads(&bench.read(reader)), ["fits"]);
     let warnings: Vec<_> = std::iter::from_fn(|| bench.server.poll_warning()).collect();
-    assert!(matches!(&warnings[..], [warning] if warning.contains("Maximum Packet Size")), "{warnings:?}");
+    std::assert_matches!(&warnings[..], [warning] if warning.contains("Maximum Packet Size"));
     assert_eq!(payloads(&bench.subscribe(writer, "$SYS/broker/publish/messages/dropped", QoS::Level0)), ["2"]);
 }

@@ -219,7 +219,7 @@ fn a_retained_guess_is_followed_by_the_clients_last_message_also_if_that_was_not
     mesh.isolate(0, 0);
     mesh.run(10 * S);
     let heard = mesh.devices[watcher].payloads("up/0");
-    assert!(matches!(heard[..], ["online", "offline", .., "online"]), "{heard:?}");
+    std::assert_matches!(heard[..], ["online", "offline", .., "online"]);
     assert_eq!(mesh.values(1).get("up/0"), None);
 }
 

@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(frames[0], Frame::Start { from: 0, newest: 2, reliable: false, epoch: 9, late: 2 });
         assert!(matches!(frames[1..], [Frame::Chunk(_)]), "the budget is used up: {frames:?}");
         let (frames, _) = fill(&mut feed, &mut track, 20_000);
-        assert!(matches!(frames[..], [Frame::Chunk(_), Frame::End(2)]), "{frames:?}");
+        std::assert_matches!(frames[..], [Frame::Chunk(_), Frame::End(2)]);
         assert_eq!(fill(&mut feed, &mut track, 1_000), (vec![], Filled { cut_off: false, acked: false }));
     }
 

@@ -249,10 +249,7 @@ mod tests {
         }
         list.replace(start + SECOND * 20, DOWN, Vec::new());
         let transitions = list.take_transitions();
-        assert!(
-            matches!(&transitions[..], [Transition::Begun(a), Transition::Ended(b)] if a.since_s == 10 && b.since_s == 20),
-            "{transitions:?}"
-        );
+        std::assert_matches!(&transitions[..], [Transition::Begun(a), Transition::Ended(b)] if a.since_s == 10 && b.since_s == 20);
     }
 
     #[test]

@@ -197,7 +197,7 @@ async fn cancelled_download_leaves_nothing() {
     target.sees("set", "1", 1).await;
     let job = target.library().get(&select("set"), false).await.expect("it begins");
     let again = target.library().get(&select("set"), false).await;
-    assert!(matches!(again, Err(LibraryError::Busy(_))), "{again:?}");
+    std::assert_matches!(again, Err(LibraryError::Busy(_)));
     target.fetched(&job, 1).await;
     target.library().cancel(job.id).await.expect("it is known");
     assert_eq!(target.ended(job).await.state, "cancelled");

@@ -135,7 +135,7 @@ async fn target_that_refuses_or_dies_is_named_and_holds_up_nobody() {
     let words = ["lost", "done"];
     assert!(job.sources.iter().filter(|target| words.contains(&&*target.state)).count() == 2, "{job:?}");
     let nobody = source.library().push(&select("set"), &Targets::Label("x*".to_owned()), None).await;
-    assert!(matches!(nobody, Err(LibraryError::NotFound(_))), "{nobody:?}");
+    std::assert_matches!(nobody, Err(LibraryError::NotFound(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

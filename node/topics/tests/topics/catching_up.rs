@@ -351,7 +351,7 @@ fn a_last_value_does_not_overtake_the_past_messages_of_a_slow_holder() {
     let listener = world.listen(1, Subscription { since: Duration::from_secs(10), ..filters(&["a"]) });
     world.run(20 * S);
     let items = &world.listeners[listener].items;
-    assert!(matches!(items[..], [Item::Message(_), Item::Message(_), Item::Synced { .. }]), "{items:?}");
+    std::assert_matches!(items[..], [Item::Message(_), Item::Message(_), Item::Synced { .. }]);
 }
 
 #[test]

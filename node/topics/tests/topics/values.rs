@@ -321,5 +321,5 @@ fn the_first_listener_waits_for_a_former_peer_whose_row_comes_after_the_others()
     world.isolate(0, 0);
     world.run(5 * S);
     let items = &world.listeners[listener].items;
-    assert!(matches!(items[..], [Item::Value(_), Item::Synced { .. }]), "{items:?}");
+    std::assert_matches!(items[..], [Item::Value(_), Item::Synced { .. }]);
 }

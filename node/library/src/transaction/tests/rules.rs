@@ -39,7 +39,7 @@ fn cancelled_install_leaves_nothing() {
     let library = open(&disk);
     let cancel = Cancel::default();
     let outcome = library.install("p", origin.id(), (&Cancels(cancel.clone()), Limits::default()), &cancel);
-    assert!(matches!(outcome, Err(TransactionError::Cancelled)), "{outcome:?}");
+    std::assert_matches!(outcome, Err(TransactionError::Cancelled));
     assert!(disk.list(".banyan/do").expect("lists").is_empty() && library.installed("p").expect("looks").is_none());
     install(&library, &origin).expect("installs afterwards");
 
@@ -47,7 +47,7 @@ fn cancelled_install_leaves_nothing() {
     let download = fetch(&library, &next, &mut Vec::new()).expect("fetches");
     let cancel = Cancel::default();
     let outcome = download.commit("p", Vec::new(), Some((&Cancels(cancel.clone()), Limits::default())), &cancel);
-    assert!(matches!(outcome, Err(TransactionError::Cancelled)), "{outcome:?}");
+    std::assert_matches!(outcome, Err(TransactionError::Cancelled));
     assert!(origin.is_in(&disk, "p") && origin.is_in(&disk, "p/local"));
     let download = library.download("p", Arc::clone(&next.manifest)).expect("goes on");
     assert!(download.have().is_full());
@@ -59,7 +59,7 @@ fn cancelled_install_leaves_nothing() {
 fn nothing_of_others_is_replaced_or_removed() {
     let origin = Origin::new(1);
     let not_owned = |result: Result<(), TransactionError>| {
-        assert!(matches!(result, Err(TransactionError::NotOwned(_))), "{result:?}");
+        std::assert_matches!(result, Err(TransactionError::NotOwned(_)));
     };
     // A package that somebody has put there.
     let disk = SimStore::new();
@@ -157,7 +157,7 @@ fn full_disk_in_the_middle_is_told_and_the_download_goes_on() {
     disk.limit_space(2 << 20);
     let mut saved = Vec::new();
     let outcome = fetch(&library, &origin, &mut saved).map(|_| ());
-    assert!(matches!(outcome, Err(TransactionError::Store(StoreError::Full(_)))), "{outcome:?}");
+    std::assert_matches!(outcome, Err(TransactionError::Store(StoreError::Full(_))));
     disk.limit_space(u64::MAX);
     let download = fetch(&library, &origin, &mut saved).expect("goes on");
     assert!(download.have().is_full());
@@ -393,7 +393,7 @@ fn download_that_was_decided_before_is_not_begun_again() {
     download.commit("p", Vec::new(), None, &Cancel::default()).expect_err("the old version is in use");
     drop(open);
     let outcome = library.download("p", Arc::clone(&next.manifest)).map(|_| ());
-    assert!(matches!(outcome, Err(TransactionError::InPlace(_))), "{outcome:?}");
+    std::assert_matches!(outcome, Err(TransactionError::InPlace(_)));
     assert!(next.is_in(&disk, "p"));
     library.download("p", Arc::clone(&next.manifest)).expect("begins, if it is asked for anew");
 }

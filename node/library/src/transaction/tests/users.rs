@@ -301,7 +301,7 @@ fn renamed_folder_and_its_installation_are_the_users() {
     let install = library.install("P", origin.id(), (&Archives, Limits::default()), &Cancel::default()).map(drop);
     let download = library.download("P", Arc::clone(&origin.manifest)).map(drop);
     for outcome in [library.remove("P"), library.uninstall("P"), install, download] {
-        assert!(matches!(outcome, Err(TransactionError::NotOwned(_))), "{outcome:?}");
+        std::assert_matches!(outcome, Err(TransactionError::NotOwned(_)));
     }
     assert_eq!(disk.image(), before);
     disk.rename("P", "p").expect("renames");
@@ -336,7 +336,7 @@ fn kept_file_that_the_user_changes_during_the_download_is_neither_cut_nor_taken(
             append();
         }
         let outcome = download.commit("p", Vec::new(), None, &Cancel::default());
-        assert!(matches!(outcome, Err(TransactionError::Incomplete(1))), "{outcome:?}");
+        std::assert_matches!(outcome, Err(TransactionError::Incomplete(1)));
         put(&library, &new, false).expect("updates");
         if renames {
             append();

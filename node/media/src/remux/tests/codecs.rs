@@ -44,7 +44,7 @@ fn mp2_that_the_standard_forbids_is_named() {
     let header = ts.windows(3).position(|bytes| bytes == [0xFF, 0xFD, 0x44]).expect("layer II at 64 kbit/s");
     ts[header + 2] = 0x14;
     let left_out = converted(Converter::to_mp4(), &ts).1;
-    assert!(matches!(&left_out[..], [name] if name.starts_with("MP2 sound")), "{left_out:?}");
+    std::assert_matches!(&left_out[..], [name] if name.starts_with("MP2 sound"));
 }
 
 #[test]

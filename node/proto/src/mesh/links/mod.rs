@@ -532,7 +532,7 @@ mod tests {
         let mut pings = 0;
         for _ in 0..20 {
             let (at, finding) = next(&mut links, Duration::ZERO);
-            assert!(matches!(finding, WatchEvent::Ping(..)), "{finding:?}");
+            std::assert_matches!(finding, WatchEvent::Ping(..));
             pings += 1;
             links.heard(at, &PARENT);
             last = at;
@@ -605,7 +605,7 @@ mod tests {
         stream(&mut links, start, ms(5), 20);
         for _ in 0..3 {
             let (at, finding) = next(&mut links, ms(400));
-            assert!(matches!(finding, WatchEvent::Ping(..)), "{finding:?}");
+            std::assert_matches!(finding, WatchEvent::Ping(..));
             links.heard(at, &PARENT);
         }
     }

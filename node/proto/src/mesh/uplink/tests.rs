@@ -142,7 +142,7 @@ fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
 #[test]
 fn an_uplink_that_starves_all_children_is_found_within_a_second_but_an_only_child_proves_nothing() {
     let found = Star::new(2).run(5, 10, 6, &[]);
-    assert!(matches!(found, Some((Verdict::Full(_), after)) if after < Duration::from_millis(700)), "{found:?}");
+    std::assert_matches!(found, Some((Verdict::Full(_), after)) if after < Duration::from_millis(700));
     let mut star = Star::new(1);
     assert!(!matches!(star.run(1, 10, 100, &[6]), Some((Verdict::Full(_), _))));
     assert_eq!(star.gauge.held_up(), [(track("cam"), peer(0))]);
@@ -194,7 +194,7 @@ fn a_full_uplink_is_found_although_starved_children_leave() {
     star.behind[4..].fill(0.0);
     star.behind.truncate(10);
     let found = star.run(1, 10, 1_000, &[5; 4]);
-    assert!(matches!(found, Some((Verdict::Full(_), _))), "{found:?}");
+    std::assert_matches!(found, Some((Verdict::Full(_), _)));
 }
 
 #[test]

@@ -155,7 +155,7 @@ async fn another_libp2p_program_is_not_taken_for_a_silent_host() {
     // It completes TLS, but is not polled again, so its connection stays open and unanswered.
     while !matches!(within(stranger.select_next_some()).await, SwarmEvent::IncomingConnection { .. }) {}
     let failure = a.failure().await;
-    assert!(matches!(&failure, DialFailure::Handshake(reason) if reason.contains("speaks libp2p")), "{failure:?}");
+    std::assert_matches!(&failure, DialFailure::Handshake(reason) if reason.contains("speaks libp2p"));
 }
 
 #[tokio::test]
