@@ -187,7 +187,7 @@ mod tests {
             log.push(start, event(&"x".repeat(64 * 1024)));
         }
         assert!(log.since(start, Since::Oldest).0.len() < 20);
-        assert!(log.lock().bytes <= BYTES_MAX);
+        assert!(lock(&log.past).bytes <= BYTES_MAX);
     }
 
     #[tokio::test]

@@ -428,7 +428,7 @@ mod tests {
         let (video, track) = (VideoStatus::default(), TrackName::new("t").expect("a name"));
         let [stuck, busy] = [0; 2].map(|_| video.add_viewer(track.clone()));
         busy.set_waiting(true);
-        *lock(&stuck.2) = Instant::now().checked_sub(STALL_TIMEOUT);
+        *lock(&stuck.waiting) = Instant::now().checked_sub(STALL_TIMEOUT);
         busy.set_waiting(false);
         assert_eq!((video.viewers()["t"], video.stalled_viewers("t"), video.stalled_viewers("u")), (2, 1, 0));
         drop(stuck);

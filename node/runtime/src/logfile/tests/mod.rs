@@ -555,7 +555,8 @@ fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
     let disk = Disk::default();
     disk.append("log", b"1\n");
     let (inode, end) = (disk.file("log").about().expect("it is open").id.inode, Fingerprint::new(2, b"1\n"));
-    let (mut notes, _) = checkpoint_file::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
+    let (mut notes, _) =
+        checkpoint_file::CheckpointFile::open::<()>(disk.file("position"), &track()).expect("it opens");
     notes.save(&serde_json::json!({ "position": "7:1", "inode": inode, "end": end })).expect("it is noted");
     let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true, true).expect("it opens");
     let mut output = open();
@@ -639,7 +640,8 @@ fn a_position_of_version_0_4_goes_on_without_loss_or_repetition() {
         stretches.push(serde_json::json!({ "lines": read / 2, "inode": inode, "head": head, "start": 0, "end": end, "joins": false }));
     }
     let FileStat { id, modified_ns, .. } = disk.file("log").about().expect("it is open");
-    let (mut notes, _) = checkpoint_file::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
+    let (mut notes, _) =
+        checkpoint_file::CheckpointFile::open::<()>(disk.file("position"), &track()).expect("it opens");
     let publication = Publication { epoch: 7, began_ms: 1 };
     let former = serde_json::json!({ "publication": publication, "next": 3, "inode": id.inode, "modified_ns": modified_ns, "stretches": stretches });
     notes.save(&former).expect("it is noted");
@@ -656,8 +658,10 @@ fn a_position_of_version_0_4_goes_on_without_loss_or_repetition() {
 #[test]
 fn a_torn_attachment_leaves_the_position_before() {
     let disk = Disk::default();
-    let open =
-        || checkpoint_file::Notes::open::<BTreeMap<String, u8>>(disk.file("position"), &track()).expect("it opens");
+    let open = || {
+        checkpoint_file::CheckpointFile::open::<BTreeMap<String, u8>>(disk.file("position"), &track())
+            .expect("it opens")
+    };
     let (mut notes, _) = open();
     for number in 1..=3 {
         let attachment = [vec![0; 20_000], vec![number]].concat();
@@ -665,7 +669,7 @@ fn a_torn_attachment_leaves_the_position_before() {
     }
     assert_eq!(open().0.attachment().last(), Some(&3));
     disk.file("position").write_at(3 * 8192, b"torn").expect("it is written");
-    let (notes, checkpoint_file::Found::Note(note)) = open() else { panic!("it is lost") };
+    let (notes, checkpoint_file::Found::Checkpoint(note)) = open() else { panic!("it is lost") };
     assert_eq!((note["n"], notes.attachment().last()), (2, Some(&2)));
 }
 
