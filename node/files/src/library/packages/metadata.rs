@@ -1,5 +1,8 @@
 //! Serves the metadata that a package's manifest lacks: its authors, its files' attributes, and the rolling checksums
 //! (*anchors*) of its pieces.
+//!
+//! A package is a shared folder. Its *authors* are the nodes that made or sent it, as opposed to those that fetched a copy.
+//! A copy has a *receipt*, the stored record of its download. A *snapshot* is the source of a running `banyan send`.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +41,7 @@ impl Packages {
 
     /// The attributes of `package`. `None` if they are unknown.
     pub(crate) async fn attributes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        // The terms of a running transfer are newer than those of a copy here.
+        // A running transfer has newer attributes than a copy of the same package on this node.
         let held = self.snapshot(package).map(Held::Sent).or_else(|| self.held(package))?;
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {

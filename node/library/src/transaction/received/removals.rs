@@ -1,8 +1,10 @@
 //! Plans what happens to the files that an earlier transfer has sent, and this one lacks.
 //!
-//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
+//! A received folder is one that `banyan send` keeps up to date. Its *record* lists what earlier transfers have sent, with
+//! each file's *stamp* (the metadata by which a change is noticed). The *receipt* describes the transfer that is being planned.
 //! A *put* is a step that adds or replaces a path, and an *old copy* is the backup of a user's file that was in its way.
-//! A path is *spared* if the sender has excluded or skipped it.
+//! A path is *spared* if the sender has excluded or skipped it, and *hidden* if the node may not search a folder above it.
+//! A path's *displacer* is the put that takes its place.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +23,7 @@ impl<S: Store> Planner<'_, S> {
     /// Decides on each entry of the record that the transfer with `receipt` lacks.
     pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
         let Some(received) = self.inspector.earlier else { return Ok(()) };
+        // Fetching the same package again from a peer, without a new `send`, only repairs the folder, and removes nothing.
         let is_repair = !attributes.pushed && received.receipt.manifest == receipt.manifest;
         let name = &self.options.name;
         let source = received.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
@@ -49,8 +52,8 @@ impl<S: Store> Planner<'_, S> {
                 }
             } else if attributes.removal() == Removal::Never {
                 self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
-                // A file in the way of a put is reported as an old copy instead. Otherwise batches would count
-                // differently from one update.
+                // A file in the way of a put is reported as an old copy instead. Otherwise the count would depend on
+                // whether the update is applied at once or in batches.
                 if !is_folder && self.tree.displacer(path).is_none() {
                     self.steps.kept += 1;
                 }
