@@ -4,7 +4,7 @@
 //! A subject is a transfer or an author's package. Both travel in the same pieces. [`title`] says how a transfer is named
 //! where a package's title is expected.
 //!
-//! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`targets`] has the state of each [`recipient`].
+//! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`target_table`] has the state of each [`recipient`].
 //! [`receiver_state`] is the receiver's state machine, and a [`summary`] tells other nodes what a receiver holds.
 
 pub(crate) mod audience;

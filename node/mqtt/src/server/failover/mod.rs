@@ -1,5 +1,5 @@
 //! Session takeover across nodes: one client id is one client in the whole mesh. A connection *claims* its id by writing the
-//! client's [record](crate::record), a retained message that all servers have, with a greater timestamp. Each server compares its
+//! client's [record], a retained message that all servers have, with a greater timestamp. Each server compares its
 //! sessions with the records:
 //!
 //! | the record says | this server |
