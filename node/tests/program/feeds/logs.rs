@@ -487,9 +487,13 @@ fn backlog(first: u64) -> String {
 }
 
 fn until_as_long(output: &Path, text: &str) {
-    until(&format!("{} is whole", output.display()), || {
-        output.metadata().is_ok_and(|it| it.len() >= text.len() as u64)
-    });
+    let length = || output.metadata().map_or(0, |it| it.len());
+    // How long a backlog takes depends on the machine, so the time limit is on a stall.
+    let mut reached = length();
+    while reached < text.len() as u64 {
+        until(&format!("{} grows beyond {reached} bytes", output.display()), || length() > reached);
+        reached = length();
+    }
     assert!(fs::read_to_string(output).expect("it is text") == text, "{} differs", output.display());
 }
 
