@@ -361,7 +361,7 @@ fn folders_that_version_0_2_0_has_delivered_are_listed_removed_and_updated_in_pl
     // Its node `desk` has sent the sources beside `pc.lib` there. Then the user has changed a file, and added one.
     let (folder, mut plain) = (tempfile::tempdir().expect("a temporary folder"), Vec::new());
     let packed = &include_bytes!("../released/sent.tar.zst")[..];
-    ruzstd::decoding::StreamingDecoder::new(packed).expect("is zstd").read_to_end(&mut plain).expect("unpacks");
+    zstd::Decoder::new(packed).expect("is zstd").read_to_end(&mut plain).expect("unpacks");
     tar::Archive::new(&plain[..]).unpack(folder.path()).expect("unpacks");
     let lab = Lab { desk: Process::start(folder.path(), "desk", &[]), folder };
     let pc = lab.taker("pc");

@@ -54,7 +54,7 @@ const THIRD: Release = Release {
 
 fn unpack(packed: &[u8], into: &Path) {
     let mut plain = Vec::new();
-    ruzstd::decoding::StreamingDecoder::new(packed).expect("is zstd").read_to_end(&mut plain).expect("unpacks");
+    zstd::Decoder::new(packed).expect("is zstd").read_to_end(&mut plain).expect("unpacks");
     tar::Archive::new(&plain[..]).unpack(into).expect("unpacks");
 }
 

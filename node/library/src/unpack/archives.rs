@@ -6,12 +6,7 @@ use bzip2::bufread::BzDecoder;
 use flate2::bufread::GzDecoder;
 use lzma_rust2::XzReader;
 
-use super::{
-    Sink, Source, SourceFile, UnpackError, Unpacker,
-    sink::FileAttributes,
-    streams::{Streams, ZstdFrame},
-    tar, zip,
-};
+use super::{Sink, Source, SourceFile, UnpackError, Unpacker, sink::FileAttributes, streams::Streams, tar, zip};
 use crate::attributes::{folders_of, is_private};
 
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -121,7 +116,7 @@ impl Compression {
             Self::Gzip => Box::new(Streams::<_, GzDecoder<_>>::Between(packed)),
             Self::Bzip2 => Box::new(Streams::<_, BzDecoder<_>>::Between(packed)),
             Self::Xz => Box::new(XzReader::new_mem_limit(packed, true, XZ_MEMORY_KIB_MAX)),
-            Self::Zstd => Box::new(Streams::<_, ZstdFrame<_>>::Between(packed)),
+            Self::Zstd => Box::new(Streams::<_, zstd::Decoder<_>>::Between(packed)),
         }
     }
 }

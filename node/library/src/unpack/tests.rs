@@ -1,11 +1,16 @@
 use std::io::{Cursor, Read, Write};
 
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
-
 use super::*;
 use crate::store::{create_dirs, parent, read_all, sim::SimStore, write_new};
 
 const LIMITS: Limits = Limits { bytes_max: 100 << 20, entries_max: 50, ratio_max: 10 };
+
+/// One zstd frame with a checksum, as the program `zstd` writes it.
+fn zstd_of(plain: &[u8]) -> Vec<u8> {
+    let mut encoder = zstd::Encoder::new(Vec::new(), 1).expect("begins");
+    encoder.include_checksum(true).and_then(|()| encoder.write_all(plain)).expect("writes");
+    encoder.finish().expect("ends")
+}
 
 fn unpack_with(files: &[(&str, &[u8])], limits: Limits) -> Result<SimStore, UnpackError> {
     let disk = SimStore::new();
@@ -58,7 +63,7 @@ fn header(name: &[u8], size: u64, kind: ::tar::EntryType) -> ::tar::Header {
 fn tarred(write: impl FnOnce(&mut ::tar::Builder<Vec<u8>>)) -> Vec<u8> {
     let mut builder = ::tar::Builder::new(Vec::new());
     write(&mut builder);
-    compress_to_vec(&builder.into_inner().expect("writes")[..], CompressionLevel::Fastest)
+    zstd_of(&builder.into_inner().expect("writes"))
 }
 
 fn one_in_tar(name: &[u8], kind: ::tar::EntryType) -> Vec<u8> {
@@ -115,7 +120,7 @@ fn tar_zst_is_unpacked() {
         tar.append(&header(b"ignored", 3, ::tar::EntryType::Regular), &b"pax"[..]).expect("writes");
     });
     // Two frames, one after the other.
-    let both = [&compress_to_vec(&[][..], CompressionLevel::Fastest)[..], &archive].concat();
+    let both = [&zstd_of(&[])[..], &archive].concat();
     for archive in [archive, both] {
         let disk = unpacked("x.tar.zst", &archive).expect("unpacks");
         assert_eq!(read(&disk, "bin/run").as_deref(), Some(&b"hello"[..]));
@@ -397,7 +402,7 @@ fn a_binary_number_in_a_short_field_is_an_error() {
             let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
             block[148..156].copy_from_slice(format!("{sum:07o}\0").as_bytes());
         }
-        let archive = compress_to_vec(&block[..], CompressionLevel::Fastest);
+        let archive = zstd_of(&block);
         assert_eq!(unpacked("a.tar.zst", &archive).is_ok(), is_good, "{place}");
     }
 }
@@ -453,7 +458,7 @@ fn compressed_tars() -> [(&'static str, Vec<u8>); 3] {
     let (mut gzip, mut bzip2) = (Vec::new(), Vec::new());
     flate2::read::GzEncoder::new(&plain[..], flate2::Compression::fast()).read_to_end(&mut gzip).expect("packs");
     bzip2::read::BzEncoder::new(&plain[..], bzip2::Compression::fast()).read_to_end(&mut bzip2).expect("packs");
-    [("x.tar.gz", gzip), ("x.tar.bz2", bzip2), ("x.tar.zst", compress_to_vec(&plain[..], CompressionLevel::Fastest))]
+    [("x.tar.gz", gzip), ("x.tar.bz2", bzip2), ("x.tar.zst", zstd_of(&plain))]
 }
 
 #[test]
