@@ -1,17 +1,23 @@
-//! Bitfields of pieces: what a node has, needs or announces of a package.
+//! Bitfields of pieces or extents: what a node has, needs or announces of a package.
 
-use std::fmt;
+use std::{fmt, marker::PhantomData};
 
-use super::piece::Piece;
+use super::piece::{Extent, Piece};
 
-/// A bitset over the pieces of one package. Takes one bit per piece, at most 400 KiB.
+/// A set of a package's pieces.
+pub type PieceSet = Bitfield<Piece>;
+/// A set of a package's extents.
+pub type ExtentSet = Bitfield<Extent>;
+
+/// A set of the pieces of one package, or likewise of its extents. Takes one bit for each.
 #[derive(Clone, PartialEq, Eq)]
-pub struct PieceSet {
+pub struct Bitfield<T> {
     words: Box<[u64]>,
     /// The number of pieces in the package.
     len: u32,
     /// The number of pieces in the set.
     count: u32,
+    of: PhantomData<T>,
 }
 
 /// The error for bytes that do not encode a set of a package's pieces; the sender is at fault.
@@ -20,17 +26,18 @@ pub struct PieceSet {
 #[error("not a set of {0} pieces")]
 pub struct InvalidPieceSet(pub u32);
 
-impl PieceSet {
+impl<T: Copy + From<u32> + Into<u32>> Bitfield<T> {
     /// The empty set for a package of `len` pieces.
     #[must_use]
     pub fn empty(len: u32) -> Self {
-        Self { words: vec![0; len.div_ceil(64) as usize].into(), len, count: 0 }
+        Self { words: vec![0; len.div_ceil(64) as usize].into(), len, count: 0, of: PhantomData }
     }
 
     /// The set of all `len` pieces of a package.
     #[must_use]
     pub fn full(len: u32) -> Self {
-        let mut set = Self { words: vec![u64::MAX; len.div_ceil(64) as usize].into(), len, count: len };
+        let mut set =
+            Self { words: vec![u64::MAX; len.div_ceil(64) as usize].into(), len, count: len, of: PhantomData };
         if let (Some(last), 1..) = (set.words.last_mut(), len % 64) {
             *last = (1 << (len % 64)) - 1;
         }
@@ -63,50 +70,50 @@ impl PieceSet {
 
     /// Whether `piece` is in the set; `false` if it is out of range.
     #[must_use]
-    pub fn contains(&self, piece: Piece) -> bool {
-        self.words.get(piece.0 as usize / 64).is_some_and(|word| word >> (piece.0 % 64) & 1 == 1)
+    pub fn contains(&self, piece: T) -> bool {
+        self.words.get(piece.into() as usize / 64).is_some_and(|word| word >> (piece.into() % 64) & 1 == 1)
     }
 
     /// Inserts `piece`. Returns `false` if it was already in the set or is out of range.
-    pub fn insert(&mut self, piece: Piece) -> bool {
-        let new = piece.0 < self.len && !self.contains(piece);
+    pub fn insert(&mut self, piece: T) -> bool {
+        let new = piece.into() < self.len && !self.contains(piece);
         if new {
-            self.words[piece.0 as usize / 64] |= 1 << (piece.0 % 64);
+            self.words[piece.into() as usize / 64] |= 1 << (piece.into() % 64);
             self.count += 1;
         }
         new
     }
 
     /// Removes `piece`. Returns whether it was in the set.
-    pub fn remove(&mut self, piece: Piece) -> bool {
+    pub fn remove(&mut self, piece: T) -> bool {
         let there = self.contains(piece);
         if there {
-            self.words[piece.0 as usize / 64] &= !(1 << (piece.0 % 64));
+            self.words[piece.into() as usize / 64] &= !(1 << (piece.into() % 64));
             self.count -= 1;
         }
         there
     }
 
     /// The pieces in the set, in order.
-    pub fn iter(&self) -> impl Iterator<Item = Piece> {
-        (0..).zip(&self.words).flat_map(|(at, word)| Ones(*word).map(move |bit| Piece(at * 64 + bit)))
+    pub fn iter(&self) -> impl Iterator<Item = T> {
+        (0..).zip(&self.words).flat_map(|(at, word)| Ones(*word).map(move |bit| T::from(at * 64 + bit)))
     }
 
     /// The pieces of this set that `other` lacks, in order.
-    pub fn without(&self, other: &Self) -> impl Iterator<Item = Piece> {
+    pub fn without(&self, other: &Self) -> impl Iterator<Item = T> {
         let words = self.words.iter().zip(other.words.iter().chain(std::iter::repeat(&0)));
-        (0..).zip(words).flat_map(|(at, (own, other))| Ones(own & !other).map(move |bit| Piece(at * 64 + bit)))
+        (0..).zip(words).flat_map(|(at, (own, other))| Ones(own & !other).map(move |bit| T::from(at * 64 + bit)))
     }
 
     /// The pieces that are not in the set, in order.
-    pub fn missing(&self) -> impl Iterator<Item = Piece> {
-        let zeros = (0..).zip(&self.words).flat_map(|(at, word)| Ones(!word).map(move |bit| Piece(at * 64 + bit)));
-        zeros.take_while(|piece| piece.0 < self.len)
+    pub fn missing(&self) -> impl Iterator<Item = T> {
+        let zeros = (0..).zip(&self.words).flat_map(|(at, word)| Ones(!word).map(move |bit| T::from(at * 64 + bit)));
+        zeros.take_while(|piece| (*piece).into() < self.len)
     }
 
     /// The pieces that are in both sets, in ascending order from index `from`, wrapping around to 0. Both sets must belong
     /// to the same package.
-    pub(super) fn both_from(&self, other: &Self, from: u32) -> impl Iterator<Item = Piece> {
+    pub(super) fn both_from(&self, other: &Self, from: u32) -> impl Iterator<Item = T> {
         let words = self.words.len().min(other.words.len()) as u32;
         let start = (from / 64).min(words);
         // The start word is visited again at the end, for its bits below `from`.
@@ -115,7 +122,7 @@ impl PieceSet {
         let tail = (0..words.min(start + 1)).map(move |at| (at, if at == start { low(at) } else { u64::MAX }));
         head.chain(tail).flat_map(move |(at, mask)| {
             let word = self.words[at as usize] & other.words[at as usize] & mask;
-            Ones(word).map(move |bit| Piece(at * 64 + bit))
+            Ones(word).map(move |bit| T::from(at * 64 + bit))
         })
     }
 
@@ -142,13 +149,13 @@ impl PieceSet {
             return Err(InvalidPieceSet(len));
         }
         let count = words.iter().map(|word| word.count_ones()).sum();
-        Ok(Self { words, len, count })
+        Ok(Self { words, len, count, of: PhantomData })
     }
 }
 
-impl fmt::Debug for PieceSet {
+impl<T> fmt::Debug for Bitfield<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} pieces", self.count, self.len)
+        write!(f, "{} of {}", self.count, self.len)
     }
 }
 

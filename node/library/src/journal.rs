@@ -1,15 +1,15 @@
-//! The journal of a download: an append-only, checksummed log of the pieces that are durable on the disk.
+//! The journal of a download: an append-only, checksummed log of the extents that are durable on the disk.
 //!
-//! A piece is recorded only after its bytes are durable, so recorded pieces need not be hashed again. The file is a
+//! An extent is recorded only after its bytes are durable, so recorded extents need not be hashed again. The file is a
 //! header that names the package, followed by append-only records. A record holds the payload's length (u32 LE), the
 //! payload, and a 16-byte hash of the package id, the record's offset and the payload. The payload lists ranges of
-//! pieces (first, count: u32 LE each). Reading stops at the first incomplete or damaged record.
+//! extents (first, count: u32 LE each). Reading stops at the first incomplete or damaged record.
 //!
-//! Each record adds at least one new piece, which bounds the file's size.
+//! Each record adds at least one new extent, which bounds the file's size.
 
 use std::time::{Duration, Instant};
 
-use super::{bitfield::PieceSet, manifest::PackageId, piece::Piece};
+use super::{bitfield::ExtentSet, manifest::PackageId, piece::Extent};
 
 /// A checkpoint (a sync, then a journal record) is due after this many bytes were written.
 pub const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
@@ -27,20 +27,20 @@ pub fn header(package: PackageId) -> Vec<u8> {
     [&MAGIC[..], &package.0].concat()
 }
 
-/// Largest journal of a package of `pieces` pieces, in bytes.
+/// Largest journal of a package of `extents` extents, in bytes.
 #[must_use]
-pub fn bytes_max(pieces: u32) -> u64 {
-    HEADER_BYTES as u64 + u64::from(pieces) * (4 + RANGE_BYTES + HASH_BYTES) as u64
+pub fn bytes_max(extents: u32) -> u64 {
+    HEADER_BYTES as u64 + u64::from(extents) * (4 + RANGE_BYTES + HASH_BYTES) as u64
 }
 
-/// Encodes the record to write at `offset`. `pieces` must be sorted. Without pieces the result is empty.
+/// Encodes the record to write at `offset`. `extents` must be sorted. Without extents the result is empty.
 #[must_use]
-pub fn record(package: PackageId, offset: u64, pieces: impl IntoIterator<Item = Piece>) -> Vec<u8> {
+pub fn record(package: PackageId, offset: u64, extents: impl IntoIterator<Item = Extent>) -> Vec<u8> {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
-    for Piece(piece) in pieces {
+    for Extent(extent) in extents {
         match ranges.last_mut() {
-            Some((first, count)) if *first + *count == piece => *count += 1,
-            _ => ranges.push((piece, 1)),
+            Some((first, count)) if *first + *count == extent => *count += 1,
+            _ => ranges.push((extent, 1)),
         }
     }
     if ranges.is_empty() {
@@ -48,22 +48,22 @@ pub fn record(package: PackageId, offset: u64, pieces: impl IntoIterator<Item = 
     }
     let payload: Vec<u8> =
         ranges.iter().flat_map(|(first, count)| [first.to_le_bytes(), count.to_le_bytes()].concat()).collect();
-    let len = u32::try_from(payload.len()).expect("8 bytes a piece, and a package has fewer than 2^29");
+    let len = u32::try_from(payload.len()).expect("8 bytes an extent, and a package has fewer than 2^29");
     let hash = hash(package, offset, &payload);
     [&len.to_le_bytes()[..], &payload, &hash].concat()
 }
 
-/// The pieces recorded in `journal`, up to the first damaged record. Empty if the journal is another package's.
+/// The extents recorded in `journal`, up to the first damaged record. Empty if the journal is another package's.
 #[must_use]
-pub fn read(package: PackageId, pieces: u32, journal: &[u8]) -> PieceSet {
-    let mut found = PieceSet::empty(pieces);
+pub fn read(package: PackageId, extents: u32, journal: &[u8]) -> ExtentSet {
+    let mut found = ExtentSet::empty(extents);
     let Some(mut rest) = journal.strip_prefix(&header(package)[..]) else { return found };
     while let Some((payload, next)) = next_record(package, (journal.len() - rest.len()) as u64, rest) {
         for range in payload.as_chunks::<RANGE_BYTES>().0 {
             let number = |at: usize| u32::from_le_bytes(range[at..at + 4].try_into().expect("four bytes"));
             let (first, end) = (number(0), number(0).saturating_add(number(4)));
-            for piece in first..end.min(pieces) {
-                found.insert(Piece(piece));
+            for extent in first..end.min(extents) {
+                found.insert(Extent(extent));
             }
         }
         rest = next;
@@ -84,22 +84,22 @@ fn hash(package: PackageId, offset: u64, payload: &[u8]) -> [u8; HASH_BYTES] {
     *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
-/// Tracks when the written pieces are due to be synced.
+/// Tracks when the written extents are due to be synced.
 #[derive(Debug, Default)]
 pub struct Checkpoint {
     bytes: u64,
-    /// Time at which the first unsynced piece was written.
+    /// Time at which the first unsynced extent was written.
     since: Option<Instant>,
 }
 
 impl Checkpoint {
-    /// Records that a piece of `bytes` bytes was written.
+    /// Records that an extent of `bytes` bytes was written.
     pub fn on_written(&mut self, now: Instant, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.since.get_or_insert(now);
     }
 
-    /// Records that all written pieces are durable.
+    /// Records that all written extents are durable.
     pub fn on_durable(&mut self) {
         *self = Self::default();
     }
@@ -110,7 +110,7 @@ impl Checkpoint {
         self.bytes >= CHECKPOINT_BYTES || self.poll_timeout().is_some_and(|due| due <= now)
     }
 
-    /// The deadline of the next checkpoint; `None` if there is no unsynced piece.
+    /// The deadline of the next checkpoint; `None` if there is no unsynced extent.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.since.map(|since| since + CHECKPOINT_AFTER)
@@ -125,8 +125,8 @@ mod tests {
 
     const PACKAGE: PackageId = PackageId([7; 32]);
 
-    fn numbers(set: &PieceSet) -> Vec<u32> {
-        set.iter().map(|piece| piece.0).collect()
+    fn numbers(set: &ExtentSet) -> Vec<u32> {
+        set.iter().map(|extent| extent.0).collect()
     }
 
     proptest! {
@@ -138,8 +138,8 @@ mod tests {
         ) {
             let mut journal = header(PACKAGE);
             let mut ends = vec![journal.len()];
-            for pieces in &records {
-                journal.extend(record(PACKAGE, journal.len() as u64, pieces.iter().map(|piece| Piece(*piece))));
+            for extents in &records {
+                journal.extend(record(PACKAGE, journal.len() as u64, extents.iter().map(|extent| Extent(*extent))));
                 ends.push(journal.len());
             }
             prop_assert!(journal.len() as u64 <= bytes_max(records.iter().map(|r| r.len() as u32).sum()));
@@ -168,10 +168,10 @@ mod tests {
     #[test]
     fn journal_of_another_package_or_place_tells_nothing() {
         let mut journal = header(PACKAGE);
-        journal.extend(record(PACKAGE, 0, [Piece(1)]));
+        journal.extend(record(PACKAGE, 0, [Extent(1)]));
         assert!(read(PACKAGE, 9, &journal).is_empty(), "a record from another place");
         let mut journal = header(PackageId([8; 32]));
-        journal.extend(record(PackageId([8; 32]), journal.len() as u64, [Piece(1)]));
+        journal.extend(record(PackageId([8; 32]), journal.len() as u64, [Extent(1)]));
         assert!(read(PACKAGE, 9, &journal).is_empty());
         assert_eq!(read(PackageId([8; 32]), 9, &journal).count(), 1);
         assert!(record(PACKAGE, 0, []).is_empty());

@@ -1,9 +1,9 @@
 //! The library: packages that every node can fetch from every other node, in pieces that are verified one by one.
 //!
 //! A package is a folder. Its [`manifest`] lists every file with size, mode and hashes. The hash of the manifest is the
-//! package's id, so the id determines every byte. Files are cut into [`piece`]s of 1 MiB, which are subtrees of the
-//! file's BLAKE3 tree. Each piece is verified against its own hash, and the piece hashes are verified against the
-//! file's hash. [`path`] says which names a file may have.
+//! package's id, so the id determines every byte. Files travel in [`piece`]s of up to 1 MiB, with
+//! [`compression`]. What arrives is verified against the manifest before it is written.
+//! [`path`] says which names a file may have.
 //!
 //! Each node lists the packages that it offers in its [`catalog`], and merges the catalogs of all others. A
 //! [`download`] requests missing pieces from many sources at once. [`serve`] shares the uplink among the requesting
@@ -12,6 +12,7 @@
 //!
 //! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`.
 
+pub mod answer;
 pub mod attributes;
 pub mod author;
 mod batches;
@@ -20,6 +21,7 @@ pub mod cancel;
 pub mod catalog;
 pub mod cbor;
 mod changes;
+pub mod compression;
 pub mod download;
 mod excludes;
 pub mod journal;

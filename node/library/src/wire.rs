@@ -4,27 +4,29 @@
 //! length of its body (u32 BE), and the body:
 //! - control: a [`Request`] or a [`Response`] as CBOR;
 //! - chunk: the request's id (u64 BE), then bytes of the response, whose size [`Response::Blob`] has announced;
-//! - block: a [`Block`], then bytes of the piece, exactly as stored on the disk;
-//! - zeros: a [`Block`], then a count (u32 BE) of zero bytes in the piece. The zeros themselves are not sent.
+//! - block: a [`Block`], then bytes of the piece in its [`Encoding`].
 //!
 //! The requester chooses the request ids, in increasing order. Requests for pieces are answered one after the other,
 //! and the pieces of a request are sent in order. Every frame has a size limit.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_bytes::ByteArray;
 
 use banyan_gossip::PeerId;
 
 use crate::{
     Buckets, DescriptionId, Outcome, TABLE_BYTES_MAX,
     catalog::CATALOG_BYTES_MAX,
+    compression::Encoding,
     manifest::{MANIFEST_BYTES_MAX, PackageId},
+    piece::{Piece, Selection},
     serve::BLOCK_BYTES,
 };
 
 /// Size of a frame's header, in bytes.
 pub const HEAD_BYTES: usize = 5;
-/// Largest control frame.
-pub const CONTROL_BYTES_MAX: u32 = 64 * 1024;
+/// Largest control frame. It holds a request for the most pieces, with a [`Selection`] for each.
+pub const CONTROL_BYTES_MAX: u32 = 512 * 1024;
 /// Largest chunk, without its id.
 pub const CHUNK_BYTES: usize = 128 * 1024;
 /// Maximum number of ranges in a [`Response::Has`].
@@ -32,9 +34,7 @@ pub const RANGES_MAX: usize = 4096;
 /// Maximum number of peers that an offer names.
 pub const OFFER_PEERS_MAX: usize = 64;
 /// Size of a block's header, in bytes.
-pub const BLOCK_HEAD_BYTES: usize = 16;
-/// Size of the body of a zeros frame, in bytes.
-pub const ZEROS_BYTES: usize = BLOCK_HEAD_BYTES + 4;
+pub const BLOCK_HEAD_BYTES: usize = 21;
 /// Size of a chunk's header, in bytes.
 pub const CHUNK_HEAD_BYTES: usize = 8;
 
@@ -64,8 +64,6 @@ pub enum Kind {
     Chunk,
     /// Bytes of a piece.
     Block,
-    /// A number of zero bytes of a piece.
-    Zeros,
 }
 
 /// The header of a frame.
@@ -81,15 +79,16 @@ pub struct Head {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Request {
-    /// Requests a blob, such as a catalog or a manifest.
+    /// Requests an [`Answer`](crate::answer::Answer), such as a catalog or a manifest. It comes as a blob.
     Query { id: u64, query: Query },
     /// Subscribes to the set of pieces that the peer has of `package`. Answered by a blob with the current set, and
-    /// then by [`Response::Has`] as pieces arrive.
+    /// then by [`Response::Has`] as pieces arrive. A peer that lacks the package answers when it begins to fetch it.
     Follow { id: u64, package: PackageId },
     /// Ends the [`Request::Follow`] or [`Request::Push`] with this `id`.
     Unfollow { id: u64 },
-    /// Requests `count` pieces of `package`, from the piece `first` on.
-    Pieces { id: u64, package: PackageId, first: u32, count: u32 },
+    /// Requests `count` pieces of `package`, from the piece `first` on. `partial` has those of them that are not wanted
+    /// whole, in order.
+    Pieces { id: u64, package: PackageId, first: u32, count: u32, partial: Vec<Selection> },
     /// Cancels one `piece` of the earlier request with this `id`.
     Cancel { id: u64, piece: u32 },
     /// Offers a package to the peer. Answered by [`Response::Push`] whenever the state changes, and by [`Response::Has`] as
@@ -216,8 +215,19 @@ pub struct Block {
     pub id: u64,
     /// The piece.
     pub piece: u32,
-    /// The block's offset in the piece.
+    /// The block's offset in the encoded piece.
     pub offset: u32,
+    /// The same in all blocks of the piece.
+    pub format: Format,
+}
+
+/// How a piece is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Format {
+    /// Its encoding.
+    pub encoding: Encoding,
+    /// Its size in that encoding, which is at most its plain size.
+    pub bytes: u32,
 }
 
 impl Head {
@@ -232,7 +242,6 @@ impl Head {
             0 => (Kind::Control, 1, CONTROL_BYTES_MAX),
             1 => (Kind::Chunk, CHUNK_HEAD_BYTES as u32 + 1, (CHUNK_HEAD_BYTES + CHUNK_BYTES) as u32),
             2 => (Kind::Block, BLOCK_HEAD_BYTES as u32 + 1, BLOCK_HEAD_BYTES as u32 + BLOCK_BYTES),
-            3 => (Kind::Zeros, ZEROS_BYTES as u32, ZEROS_BYTES as u32),
             other => return Err(WireError::Kind(other)),
         };
         if bytes < least || bytes > most { Err(WireError::Length(bytes)) } else { Ok(Self { kind, bytes }) }
@@ -279,25 +288,40 @@ impl Request {
 }
 
 impl Query {
+    /// Whether the answer grows with the number of files. A long one is sent [as an index](crate::answer).
+    #[must_use]
+    pub const fn is_list(self) -> bool {
+        matches!(
+            self,
+            Self::Manifest(_)
+                | Self::Attributes(_)
+                | Self::TransferOptions(_)
+                | Self::PushReport(_)
+                | Self::Description(_)
+        )
+    }
+
     /// The size limit of the answer, in bytes.
     #[must_use]
     pub const fn answer_bytes_max(self) -> usize {
         match self {
-            Self::Manifest(_)
-            | Self::Attributes(_)
-            | Self::TransferOptions(_)
-            | Self::PushReport(_)
-            | Self::Description(_) => MANIFEST_BYTES_MAX,
+            _ if self.is_list() => MANIFEST_BYTES_MAX,
             Self::Records(_) => TABLE_BYTES_MAX,
-            Self::Catalog(_)
-            | Self::Platform
-            | Self::Authors(_)
-            | Self::Anchors(_)
-            | Self::Transfers
-            | Self::RecordDigests
-            | Self::TakeRecords(_)
-            | Self::Reports(_) => CATALOG_BYTES_MAX,
+            _ => CATALOG_BYTES_MAX,
         }
+    }
+}
+
+impl Serialize for Selection {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.piece.0, ByteArray::new(self.skipped)).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Selection {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (piece, skipped): (u32, ByteArray<_>) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { piece: Piece(piece), skipped: skipped.into_array() })
     }
 }
 
@@ -332,38 +356,24 @@ impl Block {
     /// Appends the head of a frame with `bytes` of a piece, at most [`BLOCK_BYTES`]. The caller appends the bytes.
     pub fn put(&self, out: &mut Vec<u8>, bytes: u32) {
         put_head(out, Kind::Block, BLOCK_HEAD_BYTES + bytes as usize);
-        self.put_fields(out);
-    }
-
-    /// Appends a zeros frame, which represents `bytes` zero bytes of a piece. `bytes` is at most [`BLOCK_BYTES`].
-    pub fn put_zeros(&self, out: &mut Vec<u8>, bytes: u32) {
-        put_head(out, Kind::Zeros, ZEROS_BYTES);
-        self.put_fields(out);
-        out.extend_from_slice(&bytes.to_be_bytes());
-    }
-
-    /// Decodes the byte count of a zeros frame.
-    ///
-    /// # Errors
-    /// [`WireError::Length`].
-    pub const fn zeros(bytes: [u8; 4]) -> Result<u32, WireError> {
-        match u32::from_be_bytes(bytes) {
-            bytes @ 1..=BLOCK_BYTES => Ok(bytes),
-            bytes => Err(WireError::Length(bytes)),
-        }
-    }
-
-    fn put_fields(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.id.to_be_bytes());
-        out.extend_from_slice(&self.piece.to_be_bytes());
-        out.extend_from_slice(&self.offset.to_be_bytes());
+        for number in [self.piece, self.offset, self.format.bytes] {
+            out.extend_from_slice(&number.to_be_bytes());
+        }
+        out.push(self.format.encoding as u8);
     }
 
     /// Decodes a block's header.
-    #[must_use]
-    pub fn decode(bytes: [u8; BLOCK_HEAD_BYTES]) -> Self {
-        let number = u128::from_be_bytes(bytes);
-        Self { id: (number >> 64) as u64, piece: (number >> 32) as u32, offset: number as u32 }
+    ///
+    /// # Errors
+    /// [`WireError::Unasked`]: its encoding is unknown.
+    pub fn decode(bytes: [u8; BLOCK_HEAD_BYTES]) -> Result<Self, WireError> {
+        let [fields @ .., a, b, c, d, encoding] = bytes;
+        let encodings = [Encoding::Plain, Encoding::Zstd, Encoding::Planes];
+        let encoding = *encodings.get(usize::from(encoding)).ok_or(WireError::Unasked("an unknown encoding"))?;
+        let (number, format) =
+            (u128::from_be_bytes(fields), Format { encoding, bytes: u32::from_be_bytes([a, b, c, d]) });
+        Ok(Self { id: (number >> 64) as u64, piece: (number >> 32) as u32, offset: number as u32, format })
     }
 }
 
@@ -424,13 +434,15 @@ mod tests {
     #[test]
     fn messages_are_read_as_they_were_written() {
         let package = PackageId([7; 32]);
+        let most = crate::serve::Config::default().request_pieces as usize;
+        let partial = vec![Selection { piece: Piece(u32::MAX), skipped: [0xff; _] }; most];
         for request in [
             Request::Query { id: 1, query: Query::Catalog([9; 32]) },
             Request::Query { id: 2, query: Query::Manifest(package) },
             Request::Query { id: 2, query: Query::Platform },
             Request::Follow { id: 3, package },
             Request::Unfollow { id: 3 },
-            Request::Pieces { id: u64::MAX, package, first: 5, count: u32::MAX },
+            Request::Pieces { id: u64::MAX, package, first: 5, count: u32::MAX, partial },
             Request::Cancel { id: 4, piece: 5 },
             Request::Push { id: 5, offer: offer(OFFER_PEERS_MAX) },
             Request::Install { id: 5 },
@@ -455,17 +467,15 @@ mod tests {
             assert_eq!(head(&frame).kind, Kind::Control);
             assert_eq!(Response::decode(&frame[HEAD_BYTES..]), Ok(response));
         }
-        let block = Block { id: u64::MAX - 1, piece: 7, offset: u32::MAX };
-        let mut frame = Vec::new();
-        block.put(&mut frame, 3);
-        frame.extend_from_slice(b"abc");
-        assert_eq!(head(&frame).kind, Kind::Block);
-        assert_eq!(Block::decode(*frame[HEAD_BYTES..].first_chunk().expect("a head")), block);
-        let mut frame = Vec::new();
-        block.put_zeros(&mut frame, 9);
-        assert_eq!(head(&frame).kind, Kind::Zeros);
-        assert_eq!(Block::decode(*frame[HEAD_BYTES..].first_chunk().expect("a head")), block);
-        assert_eq!(Block::zeros(*frame.last_chunk().expect("a number")), Ok(9));
+        for encoding in [Encoding::Plain, Encoding::Zstd, Encoding::Planes] {
+            let block = Block { id: u64::MAX - 1, piece: 7, offset: u32::MAX, format: Format { encoding, bytes: 9 } };
+            let mut frame = Vec::new();
+            block.put(&mut frame, 3);
+            frame.extend_from_slice(b"abc");
+            assert_eq!(head(&frame).kind, Kind::Block);
+            assert_eq!(Block::decode(*frame[HEAD_BYTES..].first_chunk().expect("a head")), Ok(block));
+        }
+        assert!(Block::decode([3; _]).is_err());
     }
 
     #[test]
@@ -478,13 +488,10 @@ mod tests {
             head[1..].copy_from_slice(&bytes.to_be_bytes());
             Head::decode(head)
         };
-        assert_eq!(head(4, 9), Err(WireError::Kind(4)));
-        assert!(head(3, 20).is_ok() && head(3, 19).is_err() && head(3, 21).is_err());
-        let zeros = |bytes: u32| Block::zeros(bytes.to_be_bytes());
-        assert!(zeros(1).is_ok() && zeros(BLOCK_BYTES).is_ok() && zeros(0).is_err() && zeros(BLOCK_BYTES + 1).is_err());
+        assert_eq!(head(3, 9), Err(WireError::Kind(3)));
         assert_eq!(head(0, CONTROL_BYTES_MAX + 1), Err(WireError::Length(CONTROL_BYTES_MAX + 1)));
         assert!(head(1, 128 * 1024 + 8).is_ok() && head(1, 128 * 1024 + 9).is_err() && head(1, 8).is_err());
-        assert!(head(2, 128 * 1024 + 16).is_ok() && head(2, 128 * 1024 + 17).is_err() && head(2, 16).is_err());
+        assert!(head(2, 128 * 1024 + 21).is_ok() && head(2, 128 * 1024 + 22).is_err() && head(2, 21).is_err());
         let mut blob = Blob::default();
         assert!(blob.push(b"a").is_err() && blob.expect(11, 10).is_err());
         assert_eq!(blob.expect(3, 10), Ok(()));

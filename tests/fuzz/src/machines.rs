@@ -184,13 +184,13 @@ fn drive_serve(input: &mut Unstructured<'_>) -> Result<()> {
         let id = RequestId(input.int_in_range(0..=20)?);
         if input.arbitrary()? {
             let range = input.int_in_range(0..=25)?..input.int_in_range(0..=25)?;
-            let _ = serve.handle_request(id, &manifest, range);
+            let _ = serve.handle_request(id, &manifest, range, &[]);
         } else {
             serve.handle_cancel(id, Piece(input.int_in_range(0..=25)?));
         }
         if input.arbitrary()? {
             let mut outputs = 0;
-            while serve.poll_output(u64::MAX).is_some() {
+            while serve.pop().is_some() {
                 outputs += 1;
                 assert!(outputs < 100_000, "no more is sent than was asked for");
             }

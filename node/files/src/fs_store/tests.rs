@@ -2,7 +2,7 @@ use std::{fs, io, path::Path, sync::Arc, time::Instant};
 
 use banyan_library::{
     manifest::Manifest,
-    piece::Piece,
+    piece::Extent,
     scan::{self, Index},
     store::{Access, Kind, Store, StoreError, remove_tree},
     transaction::{Cancel, Library, LibraryId, Recovery},
@@ -186,19 +186,19 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
         let source = tempfile::tempdir().expect("temporary directory");
         let manifest = Arc::new(package(source.path(), version));
         let from = FsStore::open(source.path()).expect("opens");
-        // Each piece by a process of its own, so to speak.
-        for number in 0..manifest.piece_count() {
+        // Each extent by a process of its own, so to speak.
+        for number in 0..manifest.extent_count() {
             let (library, recovered) = Library::open(store(&dir), LibraryId([1; 16])).expect("opens");
             let is_first = number == 0;
             assert_eq!(recovered.done.is_empty(), is_first);
             let mut download = library.download("p", Arc::clone(&manifest)).expect("begins");
             assert_eq!(download.have().count(), number);
-            let at = manifest.locate(Piece(number)).expect("is there");
+            let at = manifest.locate(Extent(number)).expect("is there");
             let path = format!("p/{}", manifest.files()[at.file].path.as_str());
             let mut bytes = vec![0; at.bytes as usize];
             let file = from.open(&path, Access::Read).expect("opens");
             assert_eq!(from.read_at(&file, at.offset, &mut bytes).expect("reads"), bytes.len());
-            download.write_piece(Instant::now(), Piece(number), &bytes).expect("writes");
+            download.write_extent(Instant::now(), Extent(number), &bytes).expect("writes");
             download.checkpoint().expect("saves");
         }
         let (library, recovered) = Library::open(store(&dir), LibraryId([2; 16])).expect("opens");

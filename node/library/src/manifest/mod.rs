@@ -9,14 +9,17 @@
 //! A decoded manifest is consistent: its piece hashes combine to the roots, and its paths do not collide. The hashes
 //! are checked against the file contents only when the pieces arrive.
 
+mod layout;
+
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use serde_bytes::{ByteArray, ByteBuf, Bytes};
 
+use self::layout::Layout;
 use super::{
     path::{Collision, EMPTY_FOLDER, PackagePath, check_collisions},
-    piece::{self, FileHashes, Hash, Location, PIECE_BYTES, Piece},
+    piece::{self, FileHashes, Hash, PIECE_BYTES},
 };
 
 /// Maximum number of files in a package.
@@ -61,8 +64,7 @@ pub struct FileEntry {
 #[derive(Clone)]
 pub struct Manifest {
     files: Vec<FileEntry>,
-    /// The number of each file's first piece, followed by the package's total number of pieces.
-    first_pieces: Vec<u32>,
+    layout: Layout,
     bytes: u64,
     id: PackageId,
 }
@@ -171,23 +173,14 @@ impl Manifest {
         if hasher.count() > MANIFEST_BYTES_MAX as u64 {
             return Err(ManifestError::Large);
         }
-        let mut first_pieces = Vec::with_capacity(files.len() + 1);
-        // Neither counter overflows: each piece of a large file takes 32 bytes of the manifest,
-        // and a small file has at most one piece.
-        let (mut pieces, mut bytes) = (0, 0);
-        for file in &files {
-            first_pieces.push(pieces);
-            pieces += piece::count(file.size) as u32;
-            bytes += file.size;
-        }
-        first_pieces.push(pieces);
-        Ok(Self { files, first_pieces, bytes, id: PackageId(hasher.finalize().into()) })
+        let (layout, bytes) = (Layout::of(&files), files.iter().map(|file| file.size).sum());
+        Ok(Self { files, layout, bytes, id: PackageId(hasher.finalize().into()) })
     }
 
     /// The CBOR of the manifest, at most [`MANIFEST_BYTES_MAX`].
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(128 * self.files.len() + 32 * self.piece_count() as usize);
+        let mut bytes = Vec::with_capacity(128 * self.files.len() + 32 * self.extent_count() as usize);
         ciborium::into_writer(&(FORMAT, &self.files), &mut bytes).expect("writing to memory does not fail");
         bytes
     }
@@ -227,44 +220,6 @@ impl Manifest {
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    /// The number of pieces in the package; they are numbered from 0.
-    #[must_use]
-    pub fn piece_count(&self) -> u32 {
-        *self.first_pieces.last().expect("it ends with the number of pieces")
-    }
-
-    /// The location of a piece.
-    #[must_use]
-    pub fn locate(&self, piece: Piece) -> Option<Location> {
-        if piece.0 >= self.piece_count() {
-            return None;
-        }
-        // Take the last file that begins at or before the piece. This skips empty files,
-        // which begin where the next file does.
-        let file = self.first_pieces.partition_point(|first| *first <= piece.0) - 1;
-        let offset = u64::from(piece.0 - self.first_pieces[file]) * u64::from(PIECE_BYTES);
-        let bytes = (self.files[file].size - offset).min(PIECE_BYTES.into()) as u32;
-        Some(Location { file, offset, bytes })
-    }
-
-    /// The pieces of a file, given by its index; none if there is no such file.
-    #[must_use]
-    pub fn pieces_of(&self, file: usize) -> std::ops::Range<u32> {
-        match self.first_pieces.get(file..file + 2) {
-            Some(&[first, end]) => first..end,
-            _ => 0..0,
-        }
-    }
-
-    /// The size of each piece in bytes, in order.
-    pub fn piece_sizes(&self) -> impl Iterator<Item = u32> {
-        self.files.iter().flat_map(|file| {
-            let whole = file.size / u64::from(PIECE_BYTES);
-            let rest = (file.size % u64::from(PIECE_BYTES)) as u32;
-            (0..whole).map(|_| PIECE_BYTES).chain((rest > 0).then_some(rest))
-        })
     }
 }
 

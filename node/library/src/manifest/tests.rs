@@ -39,22 +39,22 @@ fn a_manifest_survives_the_wire_and_is_named_by_it() {
 }
 
 #[test]
-fn pieces_are_numbered_through_all_files() {
+fn extents_are_numbered_through_all_files() {
     let manifest = Manifest::new(sample()).expect("valid");
     let names: Vec<_> = manifest.files().iter().map(|file| file.path.as_str()).collect();
     assert_eq!(names, ["bin/run", "data/empty", "data/z", "version.ini"]);
-    assert_eq!((manifest.piece_count(), manifest.bytes()), (5, 3_000_000 + (1 << 20) + 9));
-    let at = |piece| manifest.locate(Piece(piece)).map(|at| (at.file, at.offset, at.bytes));
+    assert_eq!((manifest.extent_count(), manifest.bytes()), (5, 3_000_000 + (1 << 20) + 9));
+    let at = |extent| manifest.locate(piece::Extent(extent)).map(|at| (at.file, at.offset, at.bytes));
     let rest = 3_000_000 - 2 * PIECE_BYTES;
     let expected = [(0, 0, PIECE_BYTES), (0, 1 << 20, PIECE_BYTES), (0, 2 << 20, rest), (2, 0, PIECE_BYTES), (3, 0, 9)];
-    for (piece, expected) in (0..).zip(expected) {
-        assert_eq!(at(piece), Some(expected));
+    for (extent, expected) in (0..).zip(expected) {
+        assert_eq!(at(extent), Some(expected));
     }
     assert_eq!(at(5), None);
     assert_eq!(at(u32::MAX), None);
     let sizes: Vec<_> = manifest.piece_sizes().collect();
     assert_eq!(sizes, expected.map(|(.., bytes)| bytes));
-    assert_eq!((0..5).map(|file| manifest.pieces_of(file)).collect::<Vec<_>>(), [0..3, 3..3, 3..4, 4..5, 0..0]);
+    assert_eq!((0..5).map(|file| manifest.extents_of(file)).collect::<Vec<_>>(), [0..3, 3..3, 3..4, 4..5, 0..0]);
     assert_eq!(manifest.file(&path("data/z")).map(|file| file.size), Some(1 << 20));
     assert_eq!(manifest.file(&path("data")), None);
 }

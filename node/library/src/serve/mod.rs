@@ -1,15 +1,14 @@
-//! The queue of the pieces that one peer has requested: a bounded FIFO, which is sent in blocks.
+//! The queue of the pieces that one peer has requested: a bounded FIFO.
 //!
 //! Each peer has its own queue and stream, so a peer that does not read does not hold up the others.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    ops::Range,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
 
-use super::{download::RequestId, manifest::Manifest, piece::Piece};
+use super::{
+    download::RequestId,
+    manifest::Manifest,
+    piece::{Piece, Selection},
+};
 
 /// The maximum size of a block, in bytes.
 pub const BLOCK_BYTES: u32 = 128 * 1024;
@@ -19,8 +18,8 @@ pub const BLOCK_BYTES: u32 = 128 * 1024;
 pub struct Config {
     /// Peers served at a time.
     pub peers: usize,
-    /// Maximum queued requests of one peer.
-    pub peer_requests: usize,
+    /// Maximum queued pieces and ends of requests of one peer.
+    pub peer_entries: usize,
     /// Maximum pieces in one request.
     pub request_pieces: u32,
     /// Maximum bytes queued for one peer.
@@ -35,7 +34,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             peers: 64,
-            peer_requests: 1024,
+            peer_entries: 16_384,
             request_pieces: 8192,
             peer_bytes: 128 * 1024 * 1024,
             bytes: 1024 * 1024 * 1024,
@@ -51,64 +50,38 @@ pub enum Refused {
     #[error("this node is busy")]
     Busy(Duration),
     /// The request is invalid; the peer is at fault.
-    #[error("the request asks for no pieces, too many, or some that the package does not have, or was made before")]
+    #[error(
+        "the request asks for no bytes, too many pieces, or some that the package does not have, or was made before"
+    )]
     Invalid,
 }
 
-/// The next message to send.
+/// An entry of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
-    /// Bytes of a piece.
-    Block {
-        /// The id of the request.
-        request: RequestId,
-        /// The package's manifest.
-        manifest: Arc<Manifest>,
-        /// The piece.
-        piece: Piece,
-        /// The block's offset in the piece.
-        offset: u32,
-        /// The block's size, at most [`BLOCK_BYTES`].
-        bytes: u32,
-    },
-    /// The end of the response to a request.
-    End {
-        /// The request.
-        request: RequestId,
-    },
+pub struct Entry {
+    /// The request that it answers.
+    pub request: RequestId,
+    /// What to send of which package. `None` is the end of the response.
+    pub piece: Option<(Arc<Manifest>, Selection)>,
 }
 
 /// The pieces that one peer has requested from this node.
 #[derive(Debug, Default)]
 pub struct Serve {
     config: Config,
-    requests: VecDeque<Request>,
+    /// Sorted by [`Entry::key`].
+    entries: VecDeque<Entry>,
     bytes: u64,
 }
 
-#[derive(Debug)]
-struct Request {
-    id: RequestId,
-    manifest: Arc<Manifest>,
-    pieces: Range<u32>,
-    /// The number of bytes of the first piece that were already sent.
-    offset: u32,
-    cancelled: BTreeSet<u32>,
-}
-
-impl Request {
-    /// The piece that is being sent, as (number, size); `None` if no piece is left.
-    fn front(&mut self) -> Option<(u32, u32)> {
-        while self.cancelled.remove(&self.pieces.start) {
-            self.pieces.start += 1;
-        }
-        let piece = self.pieces.clone().next()?;
-        Some((piece, size(&self.manifest, piece)))
+impl Entry {
+    fn key(&self) -> (RequestId, Piece) {
+        (self.request, self.piece.as_ref().map_or(Piece(u32::MAX), |(_, selection)| selection.piece))
     }
-}
 
-fn size(manifest: &Manifest, piece: u32) -> u32 {
-    manifest.locate(Piece(piece)).map_or(0, |at| at.bytes)
+    fn bytes(&self) -> u64 {
+        self.piece.as_ref().map_or(0, |(manifest, selection)| selection.bytes(manifest).into())
+    }
 }
 
 impl Serve {
@@ -124,61 +97,55 @@ impl Serve {
         self.bytes
     }
 
-    /// Queues a request for pieces. The caller must check that this node has them, and the limits for all peers together.
+    /// Queues a request for `pieces`, of which those in `partial` are not wanted whole. The caller must check that this node
+    /// has them, and the limits for all peers together.
     ///
     /// # Errors
     /// [`Refused`]: tell the peer.
     pub fn handle_request(
         &mut self,
-        id: RequestId,
+        request: RequestId,
         manifest: &Arc<Manifest>,
         pieces: Range<u32>,
+        partial: &[Selection],
     ) -> Result<(), Refused> {
         let count = pieces.end.saturating_sub(pieces.start);
         // Request ids must increase.
-        let known = self.requests.back().is_some_and(|last| last.id >= id);
+        let known = self.entries.back().is_some_and(|last| last.request >= request);
         if count == 0 || count > self.config.request_pieces || pieces.end > manifest.piece_count() || known {
             return Err(Refused::Invalid);
         }
-        let bytes: u64 = pieces.clone().map(|piece| u64::from(size(manifest, piece))).sum();
-        if self.requests.len() >= self.config.peer_requests || self.bytes + bytes > self.config.peer_bytes {
+        let mut partial = partial.iter().copied().peekable();
+        let entry = |piece| {
+            let selection = partial.next_if(|it| it.piece == piece).unwrap_or(Selection::whole(piece));
+            Entry { request, piece: Some((Arc::clone(manifest), selection)) }
+        };
+        let entries: Vec<Entry> = pieces.map(Piece).map(entry).collect();
+        if partial.next().is_some() || entries.iter().any(|entry| entry.bytes() == 0) {
+            return Err(Refused::Invalid);
+        }
+        let bytes: u64 = entries.iter().map(Entry::bytes).sum();
+        if self.entries.len() + entries.len() >= self.config.peer_entries || self.bytes + bytes > self.config.peer_bytes
+        {
             return Err(Refused::Busy(self.config.retry_after));
         }
-        let (manifest, cancelled) = (manifest.clone(), BTreeSet::new());
-        self.requests.push_back(Request { id, manifest, pieces, offset: 0, cancelled });
+        self.entries.extend(entries.into_iter().chain([Entry { request, piece: None }]));
         self.bytes += bytes;
         Ok(())
     }
 
-    /// Cancels a requested piece, or the part of it that was not sent yet.
-    pub fn handle_cancel(&mut self, id: RequestId, piece: Piece) {
-        let Ok(index) = self.requests.binary_search_by_key(&id, |request| request.id) else { return };
-        let request = &mut self.requests[index];
-        if !request.pieces.contains(&piece.0) || !request.cancelled.insert(piece.0) {
-            return;
+    /// Cancels a requested piece.
+    pub fn handle_cancel(&mut self, request: RequestId, piece: Piece) {
+        if let Ok(index) = self.entries.binary_search_by_key(&(request, piece), Entry::key)
+            && self.entries[index].piece.is_some()
+        {
+            self.bytes -= self.entries.remove(index).map_or(0, |entry| entry.bytes());
         }
-        let sent = if piece.0 == request.pieces.start { std::mem::take(&mut request.offset) } else { 0 };
-        self.bytes -= u64::from(size(&request.manifest, piece.0) - sent);
     }
 
-    /// Takes the next message to send. A block has at most `bytes_max` bytes.
-    pub fn poll_output(&mut self, bytes_max: u64) -> Option<Output> {
-        let request = self.requests.front_mut()?;
-        let id = request.id;
-        let Some((piece, size)) = request.front() else {
-            self.requests.pop_front();
-            return Some(Output::End { request: id });
-        };
-        let offset = request.offset;
-        let bytes = (size - offset).min(bytes_max.clamp(1, BLOCK_BYTES.into()) as u32);
-        request.offset += bytes;
-        if request.offset == size {
-            request.offset = 0;
-            request.pieces.start += 1;
-        }
-        self.bytes -= u64::from(bytes);
-        let manifest = request.manifest.clone();
-        Some(Output::Block { request: id, manifest, piece: Piece(piece), offset, bytes })
+    /// Takes the next entry to send.
+    pub fn pop(&mut self) -> Option<Entry> {
+        self.entries.pop_front().inspect(|entry| self.bytes -= entry.bytes())
     }
 }
 

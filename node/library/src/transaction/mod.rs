@@ -19,7 +19,7 @@
 //!     get/NAME/                  a download; it outlives restarts
 //!       manifest                 what is fetched
 //!       attributes               dates and private modes of its files
-//!       journal                  which pieces are durable
+//!       journal                  which extents are durable
 //!       new/                     the package to be, its version file as `.banyan-sentinel`
 //!       swap/                    new/ just before it is exchanged with the package, and the old package just after
 //!       old/                     the package that it has replaced
@@ -87,7 +87,7 @@ pub use {
 
 use super::{
     manifest::PackageId,
-    piece::PieceError,
+    piece::ExtentError,
     scan::find_version_file,
     store::{Store, StoreError},
     unpack::UnpackError,
@@ -153,9 +153,9 @@ pub enum TransactionError {
     /// The package's name or version is not valid.
     #[error(transparent)]
     VersionFile(#[from] TitleError),
-    /// The bytes fail verification against the piece's size or hash.
+    /// The bytes fail verification against the extent's size or hash.
     #[error(transparent)]
-    Piece(#[from] PieceError),
+    Extent(#[from] ExtentError),
     /// The package cannot be unpacked.
     #[error(transparent)]
     Unpack(UnpackError),

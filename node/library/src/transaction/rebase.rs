@@ -6,13 +6,13 @@ use super::{Area, Library, TransactionError, Work, download::is_version_file, la
 use crate::{
     journal,
     manifest::Manifest,
-    piece::Piece,
+    piece::Extent,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree, replace_file, sync_dirs, walk},
     version_file::VERSION_FILE,
 };
 
 impl<S: Store> Library<S> {
-    /// Switches a paused download, if any, to `manifest`. The pieces of files that are the same in both versions stay.
+    /// Switches a paused download, if any, to `manifest`. The extents of files that are the same in both versions stay.
     ///
     /// # Errors
     /// The package is busy, or the disk fails.
@@ -21,8 +21,8 @@ impl<S: Store> Library<S> {
         let (store, work) = (&self.store, Work::new(Area::Get, name));
         let Some(found) = self.download_manifest(&work)? else { return Ok(()) };
         let Ok(old) = Manifest::decode(&found) else { return Ok(self.clean(&work)?) };
-        let journal = read_all(store, &work.journal(), journal::bytes_max(old.piece_count()))?.unwrap_or_default();
-        let have = journal::read(old.id(), old.piece_count(), &journal);
+        let journal = read_all(store, &work.journal(), journal::bytes_max(old.extent_count()))?.unwrap_or_default();
+        let have = journal::read(old.id(), old.extent_count(), &journal);
         let new = work.fresh();
         // Remove the leftovers of an attempt to commit the old version.
         for own in [layout::INSTALLED_DIR, layout::STAGED_VERSION_FILE, VERSION_FILE] {
@@ -34,9 +34,9 @@ impl<S: Store> Library<S> {
             let same = manifest.files().binary_search_by(|other| other.path.cmp(&file.path)).ok();
             let same = same.filter(|same| manifest.files()[*same].root == file.root && file.size > 0);
             match same {
-                Some(same) if old.pieces_of(index).any(|piece| have.contains(Piece(piece))) => {
-                    let pairs = old.pieces_of(index).zip(manifest.pieces_of(same));
-                    kept.extend(pairs.filter(|(old, _)| have.contains(Piece(*old))).map(|(_, new)| Piece(new)));
+                Some(same) if old.extents_of(index).any(|extent| have.contains(Extent(extent))) => {
+                    let pairs = old.extents_of(index).zip(manifest.extents_of(same));
+                    kept.extend(pairs.filter(|(old, _)| have.contains(Extent(*old))).map(|(_, new)| Extent(new)));
                 }
                 _ => remove_tree(store, &self.staged(name, file))?,
             }

@@ -144,7 +144,13 @@ pub struct JobView {
     /// Bytes that were received twice.
     #[serde(default)]
     pub duplicate_bytes: u64,
-    /// Bytes per second at present.
+    /// Bytes of files that this node has sent or received for the job, before compression.
+    #[serde(default)]
+    pub plain_bytes: u64,
+    /// The size of `plain_bytes` on the network, after compression.
+    #[serde(default)]
+    pub wire_bytes: u64,
+    /// Bytes of files per second at present, before compression.
     pub rate: f64,
     /// Estimated time remaining at the current rate, in seconds.
     pub eta_s: Option<f64>,

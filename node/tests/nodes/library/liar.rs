@@ -4,11 +4,13 @@ use std::{io, sync::Mutex};
 
 use banyan_files::library::fault_injection::{Tamper, tamper_of};
 use banyan_library::{
+    answer::Answer,
+    compression::{Encoding, Level, compress},
     manifest::{FileEntry, MODE_FILE, Manifest},
     path::PackagePath,
     piece::{FileHasher, PIECE_BYTES},
     serve::BLOCK_BYTES,
-    wire::{BLOCK_HEAD_BYTES, Block, HEAD_BYTES, Head, Kind as Frame, Response, put_chunk},
+    wire::{BLOCK_HEAD_BYTES, Block, Format, HEAD_BYTES, Head, Kind as Frame, Response, put_chunk},
 };
 use banyan_node::Library;
 use banyan_system::lock;
@@ -35,6 +37,8 @@ pub(crate) enum Lie {
     EndsEarly,
     /// Each piece has a byte too many.
     RunsOver,
+    /// Each piece is a few bytes that decompress to many times its size.
+    Expands,
     /// A block is longer than any may be.
     LongBlock,
     /// Each piece is called by another's number.
@@ -124,7 +128,12 @@ impl Liar {
                 Lie::Nothing => return Ok(out),
                 Lie::WaitsWithPieces if !has_blocks => return Ok(out),
                 Lie::WaitsAfter(pieces) if !has_blocks || self.told().bytes < u64::from(pieces * PIECE_BYTES) => {
-                    lock(&self.told).bytes += out.len() as u64;
+                    let blocks = frames(&out).into_iter().filter(|(head, _)| head.kind == Frame::Block);
+                    let plain = |(block, bytes): (Block, &[u8])| match block.format.encoding {
+                        Encoding::Plain => bytes.len() as u64,
+                        _ => bytes.len() as u64 * u64::from(PIECE_BYTES) / u64::from(block.format.bytes),
+                    };
+                    lock(&self.told).bytes += blocks.map(|(_, frame)| plain(block(frame))).sum::<u64>();
                     return Ok(out);
                 }
                 Lie::Waits | Lie::WaitsWithPieces | Lie::WaitsAfter(_) => {}
@@ -178,6 +187,15 @@ impl Liar {
                 put(block, first);
                 put(Block { offset: block.offset + first.len() as u32, ..block }, &[rest, &[7]].concat());
             }
+            Lie::Expands if block.offset == 0 => {
+                let (encoding, bomb) = compress(&vec![0; 64 * PIECE_BYTES as usize], Level::OFF).expect("zeros shrink");
+                if bomb.len() < block.format.bytes as usize {
+                    put(Block { format: Format { encoding, bytes: bomb.len() as u32 }, ..block }, &bomb);
+                } else {
+                    put(block, &vec![0; bytes.len()]);
+                }
+            }
+            Lie::Expands => {}
             Lie::LongBlock => put(block, &[7; BLOCK_BYTES as usize + 1]),
             Lie::OtherPiece => put(Block { piece: block.piece ^ (PIECES / 2), ..block }, bytes),
             Lie::NoSuchPiece => put(Block { piece: block.piece + 1000, ..block }, bytes),
@@ -194,7 +212,7 @@ impl Liar {
             (Lie::Stalls, Some(Response::End { .. })) => {}
             // The set of pieces takes less.
             (Lie::OtherManifest, Some(Response::Blob { id, bytes: 65.. })) => {
-                let other = manifest(&content(PIECE_BYTES as usize + 5)).encode();
+                let other = Answer::encode_inline(&manifest(&content(PIECE_BYTES as usize + 5)).encode());
                 Response::Blob { id, bytes: other.len() as u64 }.put(said);
                 put_chunk(said, id, &other);
                 lock(&self.told).manifests += 1;
@@ -212,12 +230,12 @@ impl Liar {
 /// A block of a piece, and its bytes.
 fn block(frame: &[u8]) -> (Block, &[u8]) {
     let (fields, bytes) = frame[HEAD_BYTES..].split_first_chunk::<BLOCK_HEAD_BYTES>().expect("a block has fields");
-    (Block::decode(*fields), bytes)
+    (Block::decode(*fields).expect("own words"), bytes)
 }
 
-/// Whether a block ends its piece. All other blocks have a multiple of 16 KiB.
+/// Whether a block ends its piece.
 const fn is_last(block: Block, bytes: &[u8]) -> bool {
-    !bytes.len().is_multiple_of(16 * 1024) || block.offset + bytes.len() as u32 == PIECE_BYTES
+    block.offset + bytes.len() as u32 == block.format.bytes
 }
 
 /// The frames in these bytes: how each begins, and all of it.
@@ -235,9 +253,14 @@ fn frames(mut bytes: &[u8]) -> Vec<(Head, &[u8])> {
 /// Pieces of the file of the package.
 pub(crate) const PIECES: u32 = 8;
 
-/// Bytes of which no two pieces are the same.
+/// Bytes of which no two pieces are the same. Every other piece shrinks to a half, and the rest not at all.
 pub(crate) fn content(bytes: usize) -> Vec<u8> {
-    (0..bytes).map(|at| (at ^ (at >> 8) ^ (at >> 16)) as u8).collect()
+    let mut content = vec![0; bytes];
+    fastrand::Rng::with_seed(1).fill(&mut content);
+    for page in content.chunks_mut(PIECE_BYTES as usize).step_by(2).flat_map(|piece| piece.chunks_mut(4096)) {
+        page.copy_within(page.len().div_ceil(2).., 0);
+    }
+    content
 }
 
 fn manifest(bytes: &[u8]) -> Manifest {

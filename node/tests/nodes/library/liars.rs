@@ -163,6 +163,7 @@ async fn who_sends_wrong_pieces_is_left_out_after_two_and_the_others_bring_all()
     for (lie, what) in [
         (Lie::Flips, "it sent pieces that do not match their hash"),
         (Lie::FlipsAndLeaves, "it sent pieces that do not match their hash"),
+        (Lie::Expands, "it sent pieces that do not match their hash"),
         (Lie::EndsEarly, "it broke the protocol"),
         (Lie::RunsOver, "it broke the protocol"),
         (Lie::LongBlock, "it broke the protocol"),

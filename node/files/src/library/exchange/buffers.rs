@@ -1,42 +1,45 @@
-//! A pool of buffers for pieces in transit. Allocating fresh pages would cost more than hashing their content.
+//! Pools of buffers for pieces in transit. Allocating fresh pages would cost more than hashing their content.
 
 use std::{
     ops::{Deref, DerefMut},
     sync::{Arc, Mutex},
 };
 
-use banyan_library::serve::BLOCK_BYTES;
+use banyan_library::{piece::PIECE_BYTES, serve::BLOCK_BYTES};
 use banyan_system::lock;
 use bytes::Bytes;
 
-/// The size of a pooled buffer. A piece in memory is a list of *segments* of this size, so that the first can be forwarded
-/// without a lock or a copy while the next one fills.
+/// A piece that arrives is a list of *segments* of this size, so that the first can be forwarded without a lock or a copy
+/// while the next one fills.
 pub(super) const SEGMENT_BYTES: usize = BLOCK_BYTES as usize;
-/// Maximum number of unused buffers: 16 MiB.
-const POOLED_MAX: usize = 128;
+/// The size of the buffers in each pool.
+const SIZES: [usize; 2] = [SEGMENT_BYTES, PIECE_BYTES as usize];
+/// Maximum size of the unused buffers in each pool.
+const POOLED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The pool of unused buffers. Clones share it.
+type Pool = Arc<Mutex<Vec<Vec<u8>>>>;
+
+/// The unused buffers. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
+pub(crate) struct Buffers([Pool; SIZES.len()]);
 
 /// A buffer that returns to its pool when it is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Buffer {
     bytes: Vec<u8>,
     length: usize,
-    pool: Option<Buffers>,
+    pool: Option<Pool>,
 }
 
 impl Buffers {
-    /// Returns a buffer of `length` bytes, at most [`SEGMENT_BYTES`], with arbitrary content.
+    /// Returns a buffer of `length` bytes with arbitrary content.
     pub(crate) fn take(&self, length: usize) -> Buffer {
-        // If small pieces used the pool, each would take as much memory as a segment.
-        if length <= SEGMENT_BYTES / 2 {
-            return Buffer { bytes: vec![0; length], length, pool: None };
-        }
+        // If small pieces used a pool, each would take as much memory as a large one.
+        let fitting = SIZES.into_iter().zip(&self.0).find(|(size, _)| (size / 2 + 1..=*size).contains(&length));
+        let Some((size, pool)) = fitting else { return Buffer { bytes: vec![0; length], length, pool: None } };
         // The buffer that was used last is the likeliest to be in the processor's cache.
-        let kept = lock(&self.0).pop();
-        Buffer { bytes: kept.unwrap_or_else(|| vec![0; SEGMENT_BYTES]), length, pool: Some(self.clone()) }
+        let kept = lock(pool).pop();
+        Buffer { bytes: kept.unwrap_or_else(|| vec![0; size]), length, pool: Some(Arc::clone(pool)) }
     }
 }
 
@@ -70,8 +73,8 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let Some(pool) = &self.pool else { return };
-        let mut kept = lock(&pool.0);
-        if kept.len() < POOLED_MAX {
+        let mut kept = lock(pool);
+        if kept.len() * self.bytes.len() < POOLED_BYTES_MAX {
             kept.push(std::mem::take(&mut self.bytes));
         }
     }
@@ -91,8 +94,9 @@ mod tests {
         drop(part);
         let again = buffers.take(SEGMENT_BYTES - 1);
         assert_eq!((other[0], again[0], again.len()), (0, 7, SEGMENT_BYTES - 1));
-        drop((0..2 * POOLED_MAX).map(|_| buffers.take(SEGMENT_BYTES)).collect::<Vec<_>>());
+        let pooled_max = POOLED_BYTES_MAX / SEGMENT_BYTES;
+        drop((0..2 * pooled_max).map(|_| buffers.take(SEGMENT_BYTES)).collect::<Vec<_>>());
         assert_eq!(buffers.take(100).bytes.capacity(), 100);
-        assert_eq!(lock(&buffers.0).len(), POOLED_MAX);
+        assert_eq!(lock(&buffers.0[0]).len(), pooled_max);
     }
 }

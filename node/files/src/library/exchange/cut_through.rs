@@ -2,27 +2,35 @@
 //!
 //! The targets of a push form a ring, in which each fetches from the one before it. Store-and-forward would cost a ring of 48
 //! nodes the time of 48 pieces. The last bytes of a piece are forwarded only once it has matched its hash, so an honest node
-//! never completes a wrong piece, and is not blamed for one.
+//! never completes a wrong piece, and is not blamed for one. The bytes stay in the encoding in which they have come.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     sync::{Arc, Mutex},
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{Verified, bitfield::PieceSet, manifest::Manifest, piece::Piece, serve::BLOCK_BYTES};
-use banyan_system::lock;
+use banyan_library::{
+    Verified,
+    bitfield::PieceSet,
+    manifest::Manifest,
+    piece::{Piece, Selection},
+    wire::Format,
+};
+use banyan_system::{lock, logging};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-/// Maximum number of stored pieces that stay in memory for a peer that has asked for them. It gets the others from the disk.
-const RETAINED_MAX: usize = 16;
+use super::{
+    buffers::Buffers,
+    encoded::{Cache, Encoded, rest_of_segment},
+};
 
 /// The in-transit pieces of one download. They share their memory with the pieces that wait for the disk.
 #[derive(Debug)]
 pub(crate) struct CutThrough {
-    manifest: Arc<Manifest>,
+    /// The pieces that will not be whole here, and so are never forwarded.
+    deferred: PieceSet,
     state: Mutex<State>,
     /// Wakes the sessions that announce new pieces to subscribed peers.
     news: watch::Sender<()>,
@@ -32,8 +40,6 @@ pub(crate) struct CutThrough {
 struct State {
     is_in_ring: bool,
     pieces: BTreeMap<Piece, Arriving>,
-    /// The pieces that are on the disk, and that a session has yet to forward.
-    retained: Vec<watch::Sender<Prefix>>,
     /// The pieces that have been requested.
     requested: PieceSet,
     /// The sources of which a piece was overtaken by a later one. Their pieces are forwarded only from the disk.
@@ -46,7 +52,6 @@ struct State {
 struct Arriving {
     source: PeerId,
     number: u64,
-    size: usize,
     stage: Stage,
     prefix: watch::Sender<Prefix>,
 }
@@ -59,25 +64,33 @@ enum Stage {
     Received,
 }
 
-/// The first bytes of a piece, as far as they may be forwarded.
+/// The first bytes of a piece, as far as they may be forwarded. They stay in memory for the sessions that have subscribed.
 #[derive(Debug, Default)]
 pub(crate) struct Prefix {
-    /// Each with its offset in the piece.
-    chunks: Vec<(usize, Bytes)>,
+    /// What the bytes are, once they have begun to arrive.
+    of: Option<(Selection, Format)>,
+    segments: Vec<Bytes>,
     bytes: usize,
-    /// What a reader finds, once the chunks are gone.
-    end: Option<Forward>,
+    /// Whether no more bytes will come.
+    is_over: bool,
 }
 
-/// What a session finds at an offset of an in-transit piece.
+/// What a session finds at an offset of a piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Forward {
-    Chunk(Bytes),
+    Bytes(Format, Bytes),
     NotYet,
-    /// The same bytes are on the disk.
-    FromDisk,
-    /// These bytes will never be a whole piece. What comes from another source must not complete them.
-    Abandoned,
+    /// The bytes will not come from here. Those from elsewhere may be encoded differently, and must not complete the piece.
+    Over,
+}
+
+/// A whole piece from a peer, not yet verified. If it is in transit, it stays so until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Received {
+    pub(super) source: PeerId,
+    pub(super) selection: Selection,
+    pub(super) encoded: Encoded,
+    pub(super) attempt: Option<Attempt>,
 }
 
 /// One attempt to receive an in-transit piece. It travels with the piece's bytes, and abandons the piece if it is dropped
@@ -94,42 +107,58 @@ pub(crate) struct Attempt {
 }
 
 impl Prefix {
-    /// Up to `bytes_max` bytes from `offset`.
-    pub(crate) fn read(&self, offset: usize, bytes_max: usize) -> Forward {
-        if let Some(end) = &self.end {
-            return end.clone();
+    /// The next bytes of `selection` from `offset`. A peer that lacks other extents than this node waits until the piece is stored.
+    pub(crate) fn read(&self, selection: Selection, offset: usize) -> Forward {
+        let format = self.of.filter(|(own, _)| *own == selection).map(|(_, format)| format);
+        match format.zip(rest_of_segment(&self.segments, offset)) {
+            Some((format, bytes)) => Forward::Bytes(format, bytes),
+            None if self.is_over => Forward::Over,
+            None => Forward::NotYet,
         }
-        if offset >= self.bytes {
-            return Forward::NotYet;
-        }
-        let (start, chunk) = &self.chunks[self.chunks.partition_point(|(start, _)| *start <= offset) - 1];
-        Forward::Chunk(chunk.slice(offset - start..chunk.len().min(offset - start + bytes_max)))
+    }
+
+    fn is_half_there(&self) -> bool {
+        self.of.is_some_and(|(_, format)| self.bytes >= format.bytes as usize / 2)
     }
 }
 
-fn close(prefix: &watch::Sender<Prefix>, end: Forward) {
-    prefix.send_replace(Prefix { end: Some(end), ..Prefix::default() });
+fn abandon(prefix: &watch::Sender<Prefix>) {
+    prefix.send_replace(Prefix { is_over: true, ..Prefix::default() });
 }
 
 impl Drop for Arriving {
     fn drop(&mut self) {
         if self.stage != Stage::Received {
-            close(&self.prefix, Forward::Abandoned);
+            abandon(&self.prefix);
         }
     }
 }
 
+impl Received {
+    /// Decompresses and verifies the piece. If it is right, its last bytes are forwarded, and it is cached for later requests.
+    pub(super) fn verify(&mut self, manifest: &Manifest, buffers: &Buffers, cache: &Cache) -> Option<Verified<Bytes>> {
+        let verified = self.encoded.verify((manifest, self.selection), buffers);
+        let verified = verified
+            .inspect_err(|error| logging::warn!(source = %self.source, %error, "a source sent a wrong piece"))
+            .ok()?;
+        if let Some(attempt) = &mut self.attempt {
+            attempt.complete(&self.encoded.segments);
+        }
+        cache.insert((manifest.id(), self.selection), &self.encoded);
+        Some(verified)
+    }
+}
+
 impl CutThrough {
-    pub(crate) fn new(manifest: Arc<Manifest>, news: watch::Sender<()>) -> Self {
+    pub(crate) fn new(deferred: PieceSet, news: watch::Sender<()>) -> Self {
         let state = State {
             is_in_ring: false,
             pieces: BTreeMap::new(),
-            retained: Vec::new(),
-            requested: PieceSet::empty(manifest.piece_count()),
+            requested: PieceSet::empty(deferred.len()),
             slow: BTreeSet::new(),
             count: 0,
         };
-        Self { manifest, state: Mutex::new(state), news }
+        Self { deferred, state: Mutex::new(state), news }
     }
 
     /// Sets whether the download is in a ring. Otherwise no piece is forwarded from memory.
@@ -143,19 +172,19 @@ impl CutThrough {
 
     /// Notes a request. Its pieces are announced to the next target at once, so that no link waits for a round trip. That
     /// holds only for a piece's first request: a later one may go to a peer that waits for this node.
-    pub(super) fn on_requested(&self, source: PeerId, pieces: Range<u32>) {
+    pub(super) fn on_requested(&self, source: PeerId, selections: &[Selection]) {
         let mut state = lock(&self.state);
-        for piece in pieces.map(Piece) {
+        for piece in selections.iter().map(|selection| selection.piece) {
             if state.requested.insert(piece) {
                 self.add(&mut state, source, piece);
             }
         }
     }
 
-    /// Notes that `source` has begun to send `piece`. An earlier attempt that is incomplete ends. `None` if the piece is
+    /// Notes that `source` has begun to send a piece. An earlier attempt that is incomplete ends. `None` if the piece is
     /// not forwarded from memory.
-    pub(crate) fn begin(self: &Arc<Self>, source: PeerId, piece: Piece) -> Option<Attempt> {
-        let mut state = lock(&self.state);
+    pub(crate) fn begin(self: &Arc<Self>, source: PeerId, selection: Selection, format: Format) -> Option<Attempt> {
+        let (piece, mut state) = (selection.piece, lock(&self.state));
         match state.pieces.get(&piece) {
             Some(it) if it.stage == Stage::Received => return None,
             Some(it) if it.stage == Stage::Requested && it.source == source => {}
@@ -166,19 +195,18 @@ impl CutThrough {
         }
         let arriving = state.pieces.get_mut(&piece)?;
         arriving.stage = Stage::Begun;
+        arriving.prefix.send_modify(|prefix| prefix.of = Some((selection, format)));
         let (number, prefix) = (arriving.number, arriving.prefix.clone());
         Some(Attempt { cut_through: Arc::clone(self), piece, number, prefix, bytes: 0, is_verified: false })
     }
 
     fn add(&self, state: &mut State, source: PeerId, piece: Piece) {
-        if !state.is_in_ring || state.slow.contains(&source) {
+        if !state.is_in_ring || state.slow.contains(&source) || self.deferred.contains(piece) {
             return;
         }
-        // A single block arrives too quickly to be worth it.
-        let Some(at) = self.manifest.locate(piece).filter(|at| at.bytes > BLOCK_BYTES) else { return };
         state.count += 1;
-        let (size, prefix) = (at.bytes as usize, watch::Sender::default());
-        state.pieces.insert(piece, Arriving { source, number: state.count, size, stage: Stage::Requested, prefix });
+        let prefix = watch::Sender::default();
+        state.pieces.insert(piece, Arriving { source, number: state.count, stage: Stage::Requested, prefix });
         self.news.send_replace(());
     }
 
@@ -202,14 +230,9 @@ impl CutThrough {
         lock(&self.state).pieces.keys().copied().collect()
     }
 
-    /// Those of `pieces` that are in transit. Their bytes stay in memory for the caller, within [`RETAINED_MAX`].
-    pub(crate) fn subscribe(&self, pieces: Range<u32>) -> Vec<(Piece, watch::Receiver<Prefix>)> {
-        let state = lock(&self.state);
-        state
-            .pieces
-            .range(Piece(pieces.start)..Piece(pieces.end))
-            .map(|(piece, it)| (*piece, it.prefix.subscribe()))
-            .collect()
+    /// The bytes of `piece`, if it is in transit.
+    pub(crate) fn subscribe(&self, piece: Piece) -> Option<watch::Receiver<Prefix>> {
+        Some(lock(&self.state).pieces.get(&piece)?.prefix.subscribe())
     }
 }
 
@@ -224,13 +247,12 @@ impl Attempt {
         self.prefix.receiver_count() > 0
     }
 
-    /// Forwards the next `chunk`, which must not end the piece.
-    pub(super) fn forward(&mut self, chunk: Bytes) {
-        let start = self.bytes;
-        self.bytes += chunk.len();
+    /// Forwards the next `bytes`, which must not end the piece.
+    pub(super) fn forward(&mut self, bytes: Bytes) {
+        self.bytes += bytes.len();
         self.prefix.send_modify(|prefix| {
-            if prefix.end.is_none() {
-                prefix.chunks.push((start, chunk));
+            if !prefix.is_over {
+                prefix.segments.push(bytes);
                 prefix.bytes = self.bytes;
             }
         });
@@ -244,32 +266,17 @@ impl Attempt {
         let source = arriving.source;
         // A stream carries one piece after the other, so the rest of the ring would wait behind a slow piece.
         let earlier = state.pieces.values().filter(|it| it.number < self.number && it.source != source);
-        let overtaken = earlier.filter(|it| it.stage != Stage::Received && it.prefix.borrow().bytes < it.size / 2);
+        let overtaken = earlier.filter(|it| it.stage != Stage::Received && !it.prefix.borrow().is_half_there());
         state.slow.extend(overtaken.map(|it| it.source));
         state.pieces.retain(|_, it| it.stage == Stage::Received || !state.slow.contains(&it.source));
     }
 
-    /// Forwards the rest of the piece.
-    pub(super) fn complete(&mut self, verified: &Verified<Bytes>) {
-        let mut start = 0;
-        for segment in verified.parts() {
-            if self.bytes < start + segment.len() {
-                self.forward(segment.slice(self.bytes - start..));
-            }
-            start += segment.len();
+    /// Forwards the rest of the verified piece, which consists of `segments`.
+    fn complete(&mut self, segments: &[Bytes]) {
+        while let Some(rest) = rest_of_segment(segments, self.bytes) {
+            self.forward(rest);
         }
         self.is_verified = true;
-    }
-
-    /// Notes that the piece is on the disk. It stays in memory only for a peer that is close behind.
-    pub(super) fn on_stored(self) {
-        let retained = &mut lock(&self.cut_through.state).retained;
-        retained.retain(|prefix| prefix.receiver_count() > 0);
-        if self.is_awaited() && retained.len() < RETAINED_MAX {
-            retained.push(self.prefix.clone());
-        } else if self.prefix.borrow().end.is_none() {
-            close(&self.prefix, Forward::FromDisk);
-        }
     }
 }
 
@@ -279,93 +286,88 @@ impl Drop for Attempt {
         if state.pieces.get(&self.piece).is_some_and(|it| it.number == self.number) {
             state.pieces.remove(&self.piece);
         }
-        if !self.is_verified {
-            close(&self.prefix, Forward::Abandoned);
+        if self.is_verified {
+            self.prefix.send_modify(|prefix| prefix.is_over = true);
+        } else {
+            abandon(&self.prefix);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use banyan_library::compression::Encoding;
+
     use super::*;
-    use crate::library::exchange::samples::{self, ONE, OTHER};
+    use crate::library::exchange::samples::{ONE, OTHER};
 
-    const SIZE: usize = 1 << 20;
+    const RIGHT: Bytes = Bytes::from_static(b"the right bytes");
+    const FORMAT: Format = Format { encoding: Encoding::Zstd, bytes: 15 };
 
-    /// A download in a ring, and the content of each of its `count` pieces.
-    fn cut_through(count: usize) -> (Arc<CutThrough>, Bytes) {
-        let content = Bytes::from(vec![7; SIZE]);
-        let cut_through = CutThrough::new(samples::manifest(&content.repeat(count)), watch::Sender::new(()));
+    /// A download of three pieces in a ring.
+    fn cut_through() -> Arc<CutThrough> {
+        let cut_through = CutThrough::new(PieceSet::empty(3), watch::Sender::new(()));
         cut_through.set_in_ring(true);
-        (Arc::new(cut_through), content)
+        Arc::new(cut_through)
     }
 
-    fn follow(cut_through: &CutThrough, piece: u32) -> watch::Receiver<Prefix> {
-        cut_through.subscribe(piece..piece + 1).pop().expect("it passes").1
+    const fn whole(piece: u32) -> Selection {
+        Selection::whole(Piece(piece))
     }
 
-    fn receive(
-        cut_through: &Arc<CutThrough>,
-        source: PeerId,
-        piece: u32,
-        content: &Bytes,
-    ) -> (Attempt, watch::Receiver<Prefix>) {
-        let mut attempt = cut_through.begin(source, Piece(piece)).expect("it passes");
+    fn receive(cut_through: &Arc<CutThrough>, source: PeerId, piece: u32) -> (Attempt, watch::Receiver<Prefix>) {
+        let mut attempt = cut_through.begin(source, whole(piece), FORMAT).expect("it passes");
         attempt.on_received();
-        attempt.complete(&Verified::new(&cut_through.manifest, Piece(piece), vec![content.clone()]).expect("right"));
-        (attempt, follow(cut_through, piece))
+        attempt.complete(&[RIGHT]);
+        (attempt, cut_through.subscribe(Piece(piece)).expect("it passes"))
     }
 
     #[test]
     fn only_a_verified_piece_is_ever_whole() {
-        let ((cut_through, right), wrong) = (cut_through(2), Bytes::from_static(b"wrong"));
-        cut_through.on_requested(ONE, 0..1);
-        let first = follow(&cut_through, 0);
-        let mut attempt = cut_through.begin(ONE, Piece(0)).expect("it passes");
+        let (cut_through, wrong) = (cut_through(), Bytes::from_static(b"wrong"));
+        cut_through.on_requested(ONE, &[whole(0)]);
+        let first = cut_through.subscribe(Piece(0)).expect("it passes");
+        let mut attempt = cut_through.begin(ONE, whole(0), FORMAT).expect("it passes");
         attempt.forward(wrong.clone());
         attempt.on_received();
-        assert_eq!([2, 5].map(|at| first.borrow().read(at, 2)), [Forward::Chunk(wrong.slice(2..4)), Forward::NotYet]);
+        let found = [2, 5].map(|at| first.borrow().read(whole(0), at));
+        assert_eq!(found, [Forward::Bytes(FORMAT, wrong.slice(2..)), Forward::NotYet]);
         drop(attempt);
-        assert_eq!(first.borrow().read(5, SIZE), Forward::Abandoned);
-        cut_through.on_requested(ONE, 0..1);
+        assert_eq!(first.borrow().read(whole(0), 2), Forward::Over);
+        cut_through.on_requested(ONE, &[whole(0)]);
         assert_eq!(cut_through.pieces(), [], "a second request promises nothing");
 
         // A right end from another source does not complete a wrong beginning.
-        let mut slow = cut_through.begin(ONE, Piece(0)).expect("it passes");
-        let second = follow(&cut_through, 0);
+        let mut slow = cut_through.begin(ONE, whole(0), FORMAT).expect("it passes");
+        let second = cut_through.subscribe(Piece(0)).expect("it passes");
         slow.forward(wrong.clone());
-        let (_attempt, third) = receive(&cut_through, OTHER, 0, &right);
+        let (_attempt, third) = receive(&cut_through, OTHER, 0);
         slow.forward(wrong);
         drop(slow);
         cut_through.end(OTHER, |_| true);
-        assert_eq!(second.borrow().read(5, SIZE), Forward::Abandoned);
-        assert!(third.borrow().read(0, SIZE) == Forward::Chunk(right));
+        assert_eq!(second.borrow().read(whole(0), 5), Forward::Over);
+        assert_eq!(third.borrow().read(whole(0), 0), Forward::Bytes(FORMAT, RIGHT));
     }
 
     #[test]
     fn the_pieces_of_an_overtaken_source_pass_no_more() {
-        let (cut_through, content) = cut_through(3);
-        cut_through.on_requested(ONE, 0..1);
-        cut_through.on_requested(OTHER, 1..2);
-        let mut slow = cut_through.begin(ONE, Piece(0)).expect("it passes");
-        slow.forward(content.slice(..SIZE / 10));
-        let _quick = receive(&cut_through, OTHER, 1, &content);
-        cut_through.on_requested(ONE, 2..3);
+        let cut_through = cut_through();
+        cut_through.on_requested(ONE, &[whole(0)]);
+        cut_through.on_requested(OTHER, &[whole(1)]);
+        let mut slow = cut_through.begin(ONE, whole(0), FORMAT).expect("it passes");
+        slow.forward(RIGHT.slice(..2));
+        let _quick = receive(&cut_through, OTHER, 1);
+        cut_through.on_requested(ONE, &[whole(2)]);
         assert_eq!(cut_through.pieces(), [Piece(1)]);
     }
 
     #[test]
-    fn a_peer_that_does_not_read_holds_few_pieces_in_memory() {
-        let (cut_through, content) = cut_through(RETAINED_MAX + 2);
-        let store = |piece: usize| {
-            let (attempt, follower) = receive(&cut_through, ONE, piece as u32, &content);
-            attempt.on_stored();
-            follower
-        };
-        let is_in_memory = |follower: &watch::Receiver<Prefix>| follower.borrow().read(0, 1) != Forward::FromDisk;
-        let mut followers: Vec<_> = (0..=RETAINED_MAX).map(store).collect();
-        assert_eq!(followers.iter().position(|it| !is_in_memory(it)), Some(RETAINED_MAX));
-        followers.remove(0);
-        assert!(is_in_memory(&store(RETAINED_MAX + 1)));
+    fn a_peer_that_lacks_other_files_waits_until_the_piece_is_stored() {
+        let (attempt, prefix) = receive(&cut_through(), ONE, 0);
+        let other = Selection { skipped: [1; _], ..whole(0) };
+        assert_eq!(prefix.borrow().read(other, 0), Forward::NotYet);
+        drop(attempt);
+        let found = [other, whole(0)].map(|selection| prefix.borrow().read(selection, 0));
+        assert_eq!(found, [Forward::Over, Forward::Bytes(FORMAT, RIGHT)]);
     }
 }

@@ -1,7 +1,7 @@
-//! The disk side of a download: verifies pieces, writes them, and syncs them.
+//! The disk side of a download: decodes and verifies pieces, writes them, and syncs them.
 //!
-//! The download's task owns the state, and only hands out work. Pieces are hashed in tasks of their own and written on
-//! blocking threads, while another thread syncs. Hashing has a stage of its own so that a stalled disk does not hold up
+//! The download's task owns the state, and only hands out work. Pieces are verified in tasks of their own and written on
+//! blocking threads, while another thread syncs. Verifying has a stage of its own so that a stalled disk does not hold up
 //! the pieces that are [in transit](super::cut_through).
 
 use std::{
@@ -9,48 +9,39 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::PeerId;
 use banyan_library::{
     PieceWrite, Synced, Verified, Written,
     download::Input,
-    piece::Piece,
-    piece::PieceError,
     transaction::{self, TransactionError},
 };
-use banyan_system::{lock, logging, spawn, spawn_blocking};
+use banyan_system::{lock, spawn, spawn_blocking};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-use super::cut_through::Attempt;
+use super::{buffers::Buffers, cut_through::Received, encoded::Cache, fetcher::Sink};
 use crate::{
     fs_store::FsStore,
     library::{error::LibraryError, packages::Partial},
     parallel,
 };
 
-/// A thread writes at most this many bytes, or this many pieces, before the download hears of them.
+/// A thread writes at most this many bytes, or this many extents, before the download hears of them.
 const BATCH_BYTES_MAX: u32 = 4 * 1024 * 1024;
-const BATCH_PIECES_MAX: usize = 256;
+const BATCH_EXTENTS_MAX: usize = 256;
 
 /// A download on this machine's disk.
 pub(crate) type DiskDownload = transaction::Download<FsStore>;
 
-/// A whole piece from a peer, not yet verified.
-#[derive(Debug)]
-pub(crate) struct Received {
-    pub(super) segments: Vec<Bytes>,
-    /// Set if the piece is in transit.
-    pub(crate) attempt: Option<Attempt>,
-}
-
 /// The pieces on their way to the disk. The download's window bounds their size.
 pub(crate) struct Disk {
+    buffers: Buffers,
+    cache: Cache,
     download: DiskDownload,
     partial: Arc<Partial>,
     /// Whether peers are expected to read the pieces.
     is_read: bool,
-    queue: VecDeque<(Ticket, PieceWrite<FsStore, Bytes>)>,
+    queue: VecDeque<(Received, PieceWrite<FsStore, Bytes>)>,
     /// The files that are being written. A second writer would only wait for the kernel's lock on the file.
     busy_files: BTreeSet<usize>,
     idle_writers: usize,
@@ -59,57 +50,27 @@ pub(crate) struct Disk {
     results: Vec<Input>,
 }
 
-/// The details that accompany a piece through the stages.
-struct Ticket {
-    source: PeerId,
-    piece: Piece,
-    attempt: Option<Attempt>,
-}
-
 /// Finished work.
 enum Done {
-    Verified(Ticket, Result<Verified<Bytes>, PieceError>),
-    /// Each piece with the index of its file.
-    Written(Vec<(Ticket, usize, Result<Written, TransactionError>)>),
+    Verified(Received, Option<Verified<Bytes>>),
+    /// Each piece with the index of its first file.
+    Written(Vec<(Received, usize, Result<Written, TransactionError>)>),
     Synced(Result<Synced<FsStore>, TransactionError>),
 }
 
-impl Disk {
-    /// `is_read` says that peers are expected to fetch the pieces from this node.
-    pub(crate) fn new(download: DiskDownload, partial: Arc<Partial>, is_read: bool) -> Self {
-        Self {
-            download,
-            partial,
-            is_read,
-            queue: VecDeque::new(),
-            busy_files: BTreeSet::new(),
-            idle_writers: parallel::threads(),
-            is_syncing: false,
-            working: FuturesUnordered::new(),
-            results: Vec::new(),
-        }
-    }
-
-    /// Queues a piece to be verified and written. [`Self::results`] tells what becomes of it.
-    pub(crate) fn store(&mut self, source: PeerId, piece: Piece, Received { segments, attempt }: Received) {
-        let (manifest, is_small) = (Arc::clone(self.download.manifest()), segments.len() == 1);
-        let mut ticket = Ticket { source, piece, attempt };
+impl Sink for Disk {
+    fn store(&mut self, mut received: Received) {
+        let (manifest, buffers, cache) =
+            (Arc::clone(self.download.manifest()), self.buffers.clone(), self.cache.clone());
         let verify = async move {
-            let verified = Verified::new(&manifest, piece, segments);
-            if let (Some(attempt), Ok(verified)) = (&mut ticket.attempt, &verified) {
-                attempt.complete(verified);
-            }
-            Done::Verified(ticket, verified)
+            let verified = received.verify(&manifest, &buffers, &cache);
+            Done::Verified(received, verified)
         };
-        // A task would cost about as much as hashing a small piece.
-        self.working.push(if is_small { Box::pin(verify) } else { Box::pin(spawn(verify).then(joined)) });
+        self.working.push(Box::pin(spawn(verify).then(joined)));
     }
 
-    /// Keeps the work going, and waits until pieces were stored or found corrupt. Cancel-safe.
-    ///
-    /// # Errors
-    /// The disk is full or fails. Call [`Self::finish`] then, too.
-    pub(super) async fn results(&mut self) -> Result<Vec<Input>, LibraryError> {
+    /// Fails if the disk is full or fails. Call [`Self::finish`] then, too.
+    async fn results(&mut self) -> Result<Vec<Input>, LibraryError> {
         loop {
             while let Some(Some(done)) = self.working.next().now_or_never() {
                 self.on_done(done)?;
@@ -127,6 +88,30 @@ impl Disk {
                 () = sleep_until(due.map_or_else(Instant::now, Instant::from)), if due.is_some() => {}
                 else => std::future::pending().await,
             }
+        }
+    }
+}
+
+impl Disk {
+    /// `is_read` says that peers are expected to fetch the pieces from this node.
+    pub(super) fn new(
+        (buffers, cache): (Buffers, Cache),
+        download: DiskDownload,
+        partial: Arc<Partial>,
+        is_read: bool,
+    ) -> Self {
+        Self {
+            buffers,
+            cache,
+            download,
+            partial,
+            is_read,
+            queue: VecDeque::new(),
+            busy_files: BTreeSet::new(),
+            idle_writers: parallel::threads(),
+            is_syncing: false,
+            working: FuturesUnordered::new(),
+            results: Vec::new(),
         }
     }
 
@@ -154,11 +139,11 @@ impl Disk {
             if batch.is_empty() {
                 return;
             }
-            self.busy_files.extend(batch.iter().map(|(_, write)| write.location().file));
+            self.busy_files.extend(batch.iter().map(|(_, write)| first_file(write)));
             self.idle_writers -= 1;
             let write = move || {
                 Done::Written(
-                    batch.into_iter().map(|(ticket, write)| (ticket, write.location().file, write.run())).collect(),
+                    batch.into_iter().map(|(received, write)| (received, first_file(&write), write.run())).collect(),
                 )
             };
             self.working.push(Box::pin(spawn_blocking(write).then(joined)));
@@ -166,16 +151,17 @@ impl Disk {
     }
 
     /// Dequeues the oldest writes to files that are not busy.
-    fn take_batch(&mut self) -> Vec<(Ticket, PieceWrite<FsStore, Bytes>)> {
-        let (mut batch, mut bytes, mut index) = (Vec::new(), 0, 0);
+    fn take_batch(&mut self) -> Vec<(Received, PieceWrite<FsStore, Bytes>)> {
+        let (mut batch, mut bytes, mut extents, mut index) = (Vec::new(), 0, 0, 0);
         while bytes < BATCH_BYTES_MAX
-            && batch.len() < BATCH_PIECES_MAX
-            && let Some(at) = self.queue.get(index).map(|(_, write)| write.location())
+            && extents < BATCH_EXTENTS_MAX
+            && let Some((_, write)) = self.queue.get(index)
         {
-            if self.busy_files.contains(&at.file) {
+            if self.busy_files.contains(&first_file(write)) {
                 index += 1;
             } else {
-                bytes += at.bytes;
+                bytes += write.locations().map(|at| at.bytes).sum::<u32>();
+                extents += write.locations().len();
                 batch.extend(self.queue.remove(index));
             }
         }
@@ -191,14 +177,12 @@ impl Disk {
 
     fn on_done(&mut self, done: Done) -> Result<(), LibraryError> {
         match done {
-            Done::Verified(Ticket { source, piece, .. }, Err(error)) => {
-                logging::warn!(%source, %error, "a source sent a wrong piece");
-                self.results.push(Input::Corrupt { source, piece });
+            Done::Verified(Received { source, selection, .. }, None) => {
+                self.results.push(Input::Corrupt { source, piece: selection.piece });
             }
-            Done::Verified(ticket, Ok(verified)) => match self.download.begin_write(verified)? {
-                Some(write) => self.queue.push_back((ticket, write)),
-                None => self.on_stored(ticket),
-            },
+            Done::Verified(received, Some(verified)) => {
+                self.queue.push_back((received, self.download.begin_write(verified)?));
+            }
             Done::Written(batch) => self.on_written(batch)?,
             Done::Synced(result) => {
                 self.is_syncing = false;
@@ -210,16 +194,16 @@ impl Disk {
 
     fn on_written(
         &mut self,
-        batch: Vec<(Ticket, usize, Result<Written, TransactionError>)>,
+        batch: Vec<(Received, usize, Result<Written, TransactionError>)>,
     ) -> Result<(), TransactionError> {
         let (now, mut result) = (Instant::now().into_std(), Ok(()));
         self.idle_writers += 1;
-        for (ticket, file, written) in batch {
+        for (received, file, written) in batch {
             self.busy_files.remove(&file);
             match written {
                 Ok(written) => {
                     self.download.end_write(now, written);
-                    self.on_stored(ticket);
+                    self.on_stored(received);
                 }
                 Err(error) => result = Err(error),
             }
@@ -227,14 +211,20 @@ impl Disk {
         result
     }
 
-    fn on_stored(&mut self, Ticket { source, piece, attempt }: Ticket) {
+    fn on_stored(&mut self, received: Received) {
+        let (source, piece) = (received.source, received.selection.piece);
         // In this order: peers must find the piece on the disk before it is dropped from memory.
-        lock(&self.partial.have).insert(piece);
-        if let Some(attempt) = attempt {
-            attempt.on_stored();
+        if !self.partial.deferred.contains(piece) {
+            lock(&self.partial.have).insert(piece);
         }
+        drop(received);
         self.results.push(Input::Stored { source, piece });
     }
+}
+
+/// The index of the first file that `write` goes to. A piece that has several files shares none of them with another piece.
+fn first_file(write: &PieceWrite<FsStore, Bytes>) -> usize {
+    write.locations().next().map_or(0, |at| at.file)
 }
 
 /// The result of a task or thread. It has none only if the runtime is shutting down, which then drops the caller too.
@@ -250,12 +240,20 @@ async fn joined(result: Result<Done, tokio::task::JoinError>) -> Done {
 mod tests {
     use std::{fs, path::Path, time::Duration};
 
-    use banyan_library::{journal::CHECKPOINT_AFTER, piece::PIECE_BYTES, version_file::Title};
+    use banyan_library::{
+        compression::Level,
+        journal::CHECKPOINT_AFTER,
+        piece::{PIECE_BYTES, Piece, Selection},
+        version_file::Title,
+    };
     use tokio::time::timeout;
 
     use super::*;
     use crate::library::{
-        exchange::samples::{self, ONE, VERSION_FILE_TEXT},
+        exchange::{
+            encoded::Encoded,
+            samples::{self, ONE, VERSION_FILE_TEXT},
+        },
         packages::Root,
     };
 
@@ -266,18 +264,25 @@ mod tests {
             root,
             folder: "p".to_owned(),
             title: Title::new("p", "1").expect("valid"),
+            deferred: manifest.pieces_with([]),
+            have: manifest.whole_pieces(download.have()).into(),
             manifest,
             authors: Vec::new(),
             attributes: None,
             in_place: Default::default(),
-            deferred: Vec::new(),
-            have: download.have().clone().into(),
         };
-        Disk::new(download, Arc::new(partial), true)
+        Disk::new(Default::default(), download, Arc::new(partial), true)
     }
 
-    fn received(bytes: &[u8]) -> Received {
-        Received { segments: bytes.chunks(128 * 1024).map(Bytes::copy_from_slice).collect(), attempt: None }
+    fn received(piece: u32, bytes: &[u8]) -> Received {
+        let Encoded { format, segments } = Encoded::new(Bytes::copy_from_slice(bytes), Level::FASTEST);
+        let segments = segments.concat().chunks(128 * 1024).map(Bytes::copy_from_slice).collect();
+        Received {
+            source: ONE,
+            selection: Selection::whole(Piece(piece)),
+            encoded: Encoded { format, segments },
+            attempt: None,
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -288,7 +293,7 @@ mod tests {
             let (folder, content) =
                 (tempfile::tempdir().expect("a folder"), samples::content(2 * PIECE_BYTES as usize));
             let mut disk = open(folder.path(), &content);
-            disk.store(ONE, Piece(1), received(&content[PIECE_BYTES as usize..]));
+            disk.store(received(1, &content[PIECE_BYTES as usize..]));
             assert_eq!(disk.results().await, Ok(vec![Input::Stored { source: ONE, piece: Piece(1) }]));
             assert!(timeout(waited, disk.results()).await.is_err());
             drop(disk);
@@ -302,13 +307,13 @@ mod tests {
             (tempfile::tempdir().expect("a folder"), samples::content(9 * PIECE_BYTES as usize + 5));
         content[100_000..3_000_000].fill(0);
         let mut disk = open(folder.path(), &content);
-        disk.store(ONE, Piece(1), received(&vec![1; PIECE_BYTES as usize]));
+        disk.store(received(1, &vec![1; PIECE_BYTES as usize]));
         assert_eq!(disk.results().await, Ok(vec![Input::Corrupt { source: ONE, piece: Piece(1) }]));
         let mut pieces: Vec<(&[u8], u32)> =
             content.chunks(PIECE_BYTES as usize).chain([VERSION_FILE_TEXT]).zip(0..).collect();
         fastrand::shuffle(&mut pieces);
         for (bytes, piece) in pieces {
-            disk.store(ONE, Piece(piece), received(bytes));
+            disk.store(received(piece, bytes));
         }
         disk.finish()
             .await

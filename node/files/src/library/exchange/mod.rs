@@ -1,42 +1,45 @@
 //! The piece exchange: moves catalogs, manifests and pieces between peers. It does not know why a package is wanted.
 //!
 //! The `client` has one task for each peer that this node asks, and the `server` one for each peer that asks this node.
-//! A `download` takes pieces from clients, has them verified and written (`disk`), and lets the server forward them
-//! while they arrive (`cut_through`).
+//! A `fetcher` takes pieces from clients, and lets the server forward them while they arrive (`cut_through`). They are those
+//! of a package (`download`), which go to the `disk`, or those of a long answer to one of the `queries` (`lists`).
 
 mod buffers;
 mod catalogs;
 mod client;
+mod content;
 mod cut_through;
 mod disk;
 mod download;
+mod encoded;
+mod fetcher;
+mod lists;
 mod manifests;
+mod queries;
 #[cfg(test)]
 mod samples;
 mod server;
 
 use std::{
     collections::BTreeMap,
-    ops::Range,
     sync::{Arc, Mutex},
 };
 
-use banyan_gossip::PeerId;
-use banyan_library::{bitfield::PieceSet, manifest::PackageId, piece::Piece, push::Offers};
+use banyan_library::{manifest::PackageId, push::Offers};
 use banyan_system::lock;
 use tokio::sync::watch;
 
-use self::{buffers::Buffers, client::Clients, cut_through::CutThrough, server::Sessions};
+use self::{
+    buffers::Buffers, client::Clients, cut_through::CutThrough, encoded::Cache, lists::Lists, server::Sessions,
+};
 pub(crate) use self::{
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     disk::DiskDownload,
     download::TICK_INTERVAL,
+    queries::Shortcuts,
     server::{Handler, PushReceiver},
 };
-use super::{
-    context::Context,
-    packages::{Held, Packages},
-};
+use super::{context::Context, jobs::Job, packages::Packages};
 
 /// The owner of the streams to and from peers.
 #[derive(Debug)]
@@ -46,6 +49,8 @@ pub(crate) struct Exchange {
     clients: Clients,
     sessions: Sessions,
     buffers: Buffers,
+    cache: Cache,
+    lists: Lists,
     running: Mutex<Running>,
     /// Signals that peers have news which should not wait for the next periodic notification.
     news: watch::Sender<()>,
@@ -55,7 +60,7 @@ pub(crate) struct Exchange {
 #[derive(Debug, Default)]
 struct Running {
     cut_through: BTreeMap<PackageId, Arc<CutThrough>>,
-    offers: BTreeMap<PackageId, watch::Receiver<Offers>>,
+    pushes: BTreeMap<PackageId, (watch::Receiver<Offers>, Arc<Job>)>,
 }
 
 impl Exchange {
@@ -66,6 +71,8 @@ impl Exchange {
             clients: Clients::default(),
             sessions: Sessions::default(),
             buffers: Buffers::default(),
+            cache: Cache::default(),
+            lists: Lists::default(),
             running: Mutex::default(),
             news: watch::Sender::new(()),
         }
@@ -76,51 +83,21 @@ impl Exchange {
         self.news.send_replace(());
     }
 
-    /// Lets the targets of a push see only the pieces of `package` that its `offers` name. `None` ends that.
-    pub(crate) fn set_offers(&self, package: PackageId, offers: Option<watch::Receiver<Offers>>) {
-        let all = &mut lock(&self.running).offers;
+    /// Lets the targets of the push `job` see only the pieces that its `offers` name. `None` ends that.
+    pub(crate) fn set_offers(&self, job: &Arc<Job>, offers: Option<watch::Receiver<Offers>>) {
+        let all = &mut lock(&self.running).pushes;
         match offers {
-            Some(offers) => all.insert(package, offers),
-            None => all.remove(&package),
+            Some(offers) => all.insert(job.package, (offers, Arc::clone(job))),
+            None => all.remove(&job.package),
         };
     }
 
-    fn set_cut_through(&self, package: PackageId, cut_through: Option<Arc<CutThrough>>) {
-        let all = &mut lock(&self.running).cut_through;
-        match cut_through {
-            Some(cut_through) => all.insert(package, cut_through),
-            None => all.remove(&package),
-        };
+    /// The job that pushes `package`.
+    fn push_of(&self, package: PackageId) -> Option<Arc<Job>> {
+        lock(&self.running).pushes.get(&package).map(|(_, job)| Arc::clone(job))
     }
 
     fn cut_through(&self, package: PackageId) -> Option<Arc<CutThrough>> {
         lock(&self.running).cut_through.get(&package).cloned()
-    }
-
-    /// The pieces of `held` to advertise to `peer`: normally all. The target of a push sees only the pieces offered to it.
-    fn advertised_pieces(&self, peer: &PeerId, held: &Held) -> PieceSet {
-        let offers = lock(&self.running).offers.get(&held.manifest().id()).cloned();
-        let offered = offers.and_then(|offers| offers.borrow().known(peer).cloned());
-        offered.unwrap_or_else(|| self.promised_pieces(held))
-    }
-
-    /// The pieces that peers may ask for: those of `held`, and those that are [in transit](CutThrough).
-    fn promised_pieces(&self, held: &Held) -> PieceSet {
-        // In this order: a piece is on the disk before it is dropped from memory.
-        let cut_through = self.cut_through(held.manifest().id()).map(|cut_through| cut_through.pieces());
-        let mut pieces = held.pieces();
-        for piece in cut_through.unwrap_or_default() {
-            pieces.insert(piece);
-        }
-        pieces
-    }
-
-    /// Whether all of `pieces` are among the [promised](Self::promised_pieces) ones.
-    fn promises(&self, held: &Held, mut pieces: Range<u32>) -> bool {
-        if held.has(pieces.clone()) {
-            return true;
-        }
-        let promised = self.promised_pieces(held);
-        pieces.end <= promised.len() && pieces.all(|piece| promised.contains(Piece(piece)))
     }
 }

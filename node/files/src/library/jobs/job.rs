@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeSet,
+    ops::AddAssign,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -75,6 +76,21 @@ pub(crate) struct Recorded {
     pub(crate) permits: Permits,
 }
 
+/// The size of pieces that were sent or received.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Traffic {
+    pub(crate) plain_bytes: u64,
+    /// After compression.
+    pub(crate) wire_bytes: u64,
+}
+
+impl AddAssign for Traffic {
+    fn add_assign(&mut self, more: Self) {
+        self.plain_bytes += more.plain_bytes;
+        self.wire_bytes += more.wire_bytes;
+    }
+}
+
 /// One operation on a package, running or finished.
 #[derive(Debug)]
 pub(crate) struct Job {
@@ -135,6 +151,7 @@ struct Status {
     bytes: u64,
     bytes_total: u64,
     duplicate_bytes: u64,
+    traffic: Traffic,
     rate: f64,
     eta: Option<Duration>,
     error: Option<LibraryError>,
@@ -166,6 +183,7 @@ impl Job {
             bytes: 0,
             bytes_total: 0,
             duplicate_bytes: 0,
+            traffic: Traffic::default(),
             rate: 0.0,
             eta: None,
             error: None,
@@ -250,6 +268,8 @@ impl Job {
             bytes: status.bytes,
             bytes_total: status.bytes_total,
             duplicate_bytes: status.duplicate_bytes,
+            plain_bytes: status.traffic.plain_bytes,
+            wire_bytes: status.traffic.wire_bytes,
             rate,
             eta_s: eta.map(|eta| eta.as_secs_f64()),
             took_s: took.as_secs_f64(),
@@ -437,6 +457,11 @@ impl Job {
 
     pub(crate) fn set_bytes(&self, bytes: u64, bytes_total: u64) {
         self.change(true, |status| (status.bytes, status.bytes_total) = (bytes, bytes_total));
+    }
+
+    /// Counts pieces that the job has received, or that this node has sent for its push.
+    pub(crate) fn note_traffic(&self, traffic: Traffic) {
+        lock(&self.status).traffic += traffic;
     }
 
     /// Updates the progress of a download.

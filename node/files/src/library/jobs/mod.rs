@@ -17,7 +17,7 @@ use banyan_system::lock;
 
 pub use self::states::Kind;
 pub(crate) use self::{
-    job::{Job, Pushed, Recorded},
+    job::{Job, Pushed, Recorded, Traffic},
     states::Phase,
 };
 use super::{context::Context, error::LibraryError};

@@ -15,7 +15,7 @@ use banyan_library::{
     author::Author,
     bitfield::PieceSet,
     manifest::{Manifest, PackageId},
-    piece::Piece,
+    piece::{Extent, Piece},
     scan,
     store::{Access, Store, path_of},
     transaction::modified_ns,
@@ -45,8 +45,8 @@ pub(crate) struct Partial {
     pub(crate) attributes: Option<Attributes>,
     /// The files that lie in a received folder already, by index, with their paths in the store.
     pub(crate) in_place: BTreeMap<usize, String>,
-    /// The pieces that a later instalment of the transfer brings.
-    pub(crate) deferred: Vec<Piece>,
+    /// The pieces of which a later instalment of the transfer brings all or a part.
+    pub(crate) deferred: PieceSet,
     /// Pieces that were checked and written.
     pub(crate) have: Mutex<PieceSet>,
 }
@@ -133,8 +133,8 @@ impl Held {
     pub(crate) fn unwanted_pieces(&self) -> PieceSet {
         let mut pieces = self.pieces();
         if let Self::Partial(partial) = self {
-            for piece in &partial.deferred {
-                pieces.insert(*piece);
+            for piece in partial.deferred.iter() {
+                pieces.insert(piece);
             }
         }
         pieces
@@ -204,7 +204,8 @@ impl Packages {
         let is_finished = |held: &Held| matches!(held, Held::Partial(partial) if lock(&partial.have).is_full());
         for _ in 0..MOVE_CHECKS.1 {
             let Some(held) = self.held(package).filter(is_finished) else { return };
-            let is_missing = move || held.manifest().locate(piece).is_some_and(|at| held.open(at.file).is_none());
+            let first = held.manifest().locate(Extent(held.manifest().extents_in(piece).start));
+            let is_missing = move || first.is_some_and(|at| held.open(at.file).is_none());
             if !self.cx.spawn_blocking(is_missing).await.unwrap_or(false) {
                 return;
             }

@@ -13,7 +13,7 @@ use banyan_library::{
     catalog::CATALOG_BYTES_MAX,
     cbor,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
-    piece::Piece,
+    piece::Extent,
 };
 
 use super::{
@@ -79,10 +79,10 @@ impl Packages {
 }
 
 /// The pieces that have anchors, in the order in which these are sent: all of files with several pieces, unless too short.
-pub(crate) fn anchored(manifest: &Manifest) -> impl Iterator<Item = Piece> {
-    let of_large = (0..manifest.files().len()).map(|file| manifest.pieces_of(file)).filter(|pieces| pieces.len() > 1);
+pub(crate) fn anchored(manifest: &Manifest) -> impl Iterator<Item = Extent> {
+    let of_large = (0..manifest.files().len()).map(|file| manifest.extents_of(file)).filter(|pieces| pieces.len() > 1);
     of_large
         .flatten()
-        .map(Piece)
+        .map(Extent)
         .filter(|piece| manifest.locate(*piece).is_some_and(|at| at.bytes as usize >= ANCHOR_BYTES))
 }

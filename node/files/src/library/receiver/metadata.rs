@@ -11,13 +11,11 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::Receiver;
-use crate::library::{error::LibraryError, jobs::Job};
+use crate::library::{error::LibraryError, jobs::Job, packages::Local};
 
-/// Timeout for one peer to send the attributes. The author has to read them from its disk first.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of attempts; the peers are tried in turn.
 const ATTEMPTS_MAX: usize = 3;
 /// Timeout for asking peers for the authors of a package.
@@ -55,13 +53,15 @@ impl Receiver {
         peers: &[PeerId],
     ) -> Result<(Vec<Author>, Option<Attributes>), LibraryError> {
         let ask = async {
-            let (authors, mut informed) = self.ask_authors(job.package, peers).await;
+            let earlier = |local: &Local| Some(local.receipt()?.attributes.clone()?.into_relayed().encode());
+            let ((authors, mut informed), mut shortcuts) =
+                tokio::join!(self.ask_authors(job.package, peers), self.exchange.shortcuts(job, earlier));
             // Ask authors first, since they have the latest attributes.
             sort::by_key(&mut informed, |peer| !authors.iter().any(|author| author.peer == *peer));
             for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
                 let is_pushed = job.is_transfer() && job.pusher() == Some(peer);
-                let asked = timeout(TIMEOUT, self.exchange.query(peer, Query::Attributes(job.package)));
-                let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
+                let asked = self.exchange.query_with(peer, Query::Attributes(job.package), &mut shortcuts);
+                let (Some(Ok(bytes)), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) =
                     self.cx.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await
                 {

@@ -11,6 +11,7 @@ use tokio::{sync::mpsc, time::sleep};
 use super::Receiver;
 use crate::library::{
     error::LibraryError,
+    exchange::Shortcuts,
     jobs::{Kind, Pushed},
     packages::{Content, DownloadParams, OpenedRoot, Root},
 };
@@ -51,7 +52,8 @@ impl Receiver {
         }
         let Swarm { seeders, fetchers } = self.packages.swarm(package);
         let holders = seeders.into_iter().chain(fetchers).collect();
-        let manifest = self.exchange.manifest_of_any(holders, package, &mut BTreeSet::new()).await;
+        let manifest =
+            self.exchange.manifest_of_any(holders, package, &mut Shortcuts::default(), &mut BTreeSet::new()).await;
         let (Some(manifest), stop) = (manifest, self.cx.stop.clone()) else { return };
         root.operate(&self.cx, move |root| root.restore_receipt(&folder, manifest, &|| !stop.is_cancelled())).await;
         self.packages.refresh();

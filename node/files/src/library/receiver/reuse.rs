@@ -1,12 +1,12 @@
-//! Local deduplication: fills a download with pieces that are already on this machine. They may come from the version
-//! being replaced, from its `local/` folder, or from any other package. Each piece is verified like a piece from a peer.
+//! Local deduplication: fills a download with extents that are already on this machine. They may come from the version
+//! being replaced, from its `local/` folder, or from any other package. Each extent is verified like an extent from a peer.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use banyan_library::{
     FolderLocation,
     manifest::{FileEntry, Manifest},
-    piece::{Hash, PIECE_BYTES, Piece},
+    piece::{Extent, Hash, PIECE_BYTES},
     store::{Access, Store, path_of},
     transaction::TransactionError,
 };
@@ -27,7 +27,7 @@ pub(crate) enum Places {
     ReceivedFolder(FolderLocation),
 }
 
-/// A folder from which pieces may be copied: it holds, or once held, the files of `manifest`.
+/// A folder from which extents may be copied: it holds, or once held, the files of `manifest`.
 pub(crate) struct Donor {
     root: Arc<Root>,
     places: Places,
@@ -51,7 +51,7 @@ impl Places {
 }
 
 impl Receiver {
-    /// The packages from which pieces may be copied for a download into `folder` of the root `into`. Packages that are
+    /// The packages from which extents may be copied for a download into `folder` of the root `into`. Packages that are
     /// hidden from peers are excluded, except for the package being replaced.
     pub(super) fn donors(&self, into: &Arc<Root>, folder: &str) -> Vec<Donor> {
         let mut donors = Vec::new();
@@ -73,7 +73,7 @@ impl Receiver {
     }
 }
 
-/// Copies missing pieces from local files into `download`, which replaces the files at `old` in `root`. Blocks.
+/// Copies missing extents from local files into `download`, which replaces the files at `old` in `root`. Blocks.
 pub(crate) fn fill(
     download: &mut DiskDownload,
     (root, old): (&Arc<Root>, &[Places]),
@@ -81,40 +81,45 @@ pub(crate) fn fill(
     job: &Job,
 ) -> Result<(), LibraryError> {
     let manifest = Arc::clone(download.manifest());
-    let missing = |download: &DiskDownload, piece: &Piece| !download.have().contains(*piece);
-    let mut wanted: HashMap<&Hash, Vec<Piece>> = HashMap::new();
+    let missing = |download: &DiskDownload, extent: &Extent| !download.have().contains(*extent);
+    let mut wanted: HashMap<&Hash, Vec<Extent>> = HashMap::new();
     for (index, file) in manifest.files().iter().enumerate() {
-        for (piece, hash) in manifest.pieces_of(index).map(Piece).zip(piece_hashes(file)) {
-            if missing(download, &piece) {
-                wanted.entry(hash).or_default().push(piece);
+        for (extent, hash) in manifest.extents_of(index).map(Extent).zip(extent_hashes(file)) {
+            if missing(download, &extent) {
+                wanted.entry(hash).or_default().push(extent);
             }
         }
     }
-    let stored = download.have().iter().filter_map(|piece| manifest.locate(piece)).map(|at| u64::from(at.bytes)).sum();
+    let stored =
+        download.have().iter().filter_map(|extent| manifest.locate(extent)).map(|at| u64::from(at.bytes)).sum();
     let mut copier = Copier { download, job, buffer: Vec::new(), stored };
-    // The hash of a piece depends on its offset, so a piece with the same hash is at the same offset in the donor's file.
+    // The hash of an extent depends on its offset, so an extent with the same hash is at the same offset in the donor's file.
     for donor in donors {
         for file in donor.manifest.files() {
-            let pieces: Vec<Piece> =
-                piece_hashes(file).iter().filter_map(|hash| wanted.get(hash)).flatten().copied().collect();
-            copier.copy(&donor.root, (&donor.places, file), pieces)?;
+            let extents: Vec<Extent> =
+                extent_hashes(file).iter().filter_map(|hash| wanted.get(hash)).flatten().copied().collect();
+            copier.copy(&donor.root, (&donor.places, file), extents)?;
         }
     }
     // Also try the files at the same paths, even if no hash matched. They may be in no manifest. Or a file may have
-    // grown beyond one piece, which changes the hash of its first piece.
+    // grown beyond one extent, which changes the hash of its first extent.
     for places in old.iter().filter(|places| places.exist_in(root)) {
         for (index, file) in manifest.files().iter().enumerate() {
-            copier.copy(root, (places, file), manifest.pieces_of(index).map(Piece).collect())?;
+            copier.copy(root, (places, file), manifest.extents_of(index).map(Extent).collect())?;
         }
     }
     Ok(())
 }
 
-/// Writes `bytes` as `piece`, and syncs the download if that is due. Returns `false` if they do not match the piece's hash.
+/// Writes `bytes` as `extent`, and syncs the download if that is due. Returns `false` if they do not match the extent's hash.
 /// Blocks.
-pub(super) fn write_piece(download: &mut DiskDownload, piece: Piece, bytes: &[u8]) -> Result<bool, TransactionError> {
-    match download.write_piece(Instant::now(), piece, bytes) {
-        Err(TransactionError::Piece(_)) => return Ok(false),
+pub(super) fn write_extent(
+    download: &mut DiskDownload,
+    extent: Extent,
+    bytes: &[u8],
+) -> Result<bool, TransactionError> {
+    match download.write_extent(Instant::now(), extent, bytes) {
+        Err(TransactionError::Extent(_)) => return Ok(false),
         written => written?,
     };
     if download.is_checkpoint_due(Instant::now()) {
@@ -123,8 +128,8 @@ pub(super) fn write_piece(download: &mut DiskDownload, piece: Piece, bytes: &[u8
     Ok(true)
 }
 
-/// The hashes of a file's pieces, in order.
-fn piece_hashes(file: &FileEntry) -> &[Hash] {
+/// The hashes of a file's extents, in order.
+fn extent_hashes(file: &FileEntry) -> &[Hash] {
     match file.size {
         0 => &[],
         size if size <= u64::from(PIECE_BYTES) => std::slice::from_ref(&file.root),
@@ -141,28 +146,28 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Tries to copy `pieces` from `file` at `places`. Pieces that are missing or differ are left to be downloaded.
+    /// Tries to copy `extents` from `file` at `places`. Extents that are missing or differ are left to be downloaded.
     fn copy(
         &mut self,
         root: &Arc<Root>,
         (places, file): (&Places, &FileEntry),
-        mut pieces: Vec<Piece>,
+        mut extents: Vec<Extent>,
     ) -> Result<(), LibraryError> {
-        pieces.retain(|piece| !self.download.have().contains(*piece));
-        if pieces.is_empty() {
+        extents.retain(|extent| !self.download.have().contains(*extent));
+        if extents.is_empty() {
             return Ok(());
         }
         let Some(Ok(file)) = places.of(file).map(|path| root.library.store().open(&path, Access::Read)) else {
             return Ok(());
         };
         let file = Opened::Stored(Arc::clone(root), file);
-        for piece in pieces {
+        for extent in extents {
             if !self.job.keep_going() {
                 return Ok(());
             }
-            let Some(at) = self.download.manifest().locate(piece) else { continue };
+            let Some(at) = self.download.manifest().locate(extent) else { continue };
             self.buffer.resize(at.bytes as usize, 0);
-            if file.read(at.offset, &mut self.buffer).is_some() && write_piece(self.download, piece, &self.buffer)? {
+            if file.read(at.offset, &mut self.buffer).is_some() && write_extent(self.download, extent, &self.buffer)? {
                 self.stored += u64::from(at.bytes);
                 self.job.set_bytes(self.stored, self.download.manifest().bytes());
             }

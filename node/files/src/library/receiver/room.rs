@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use banyan_library::{
     attributes::Attributes,
     manifest::{Manifest, PackageId},
-    piece::{self, PIECE_BYTES, Piece},
+    piece::{self, Extent, PIECE_BYTES},
 };
 use banyan_system::{lock, platform::files::free_bytes};
 
@@ -45,19 +45,19 @@ pub(super) fn refuse(
     Err(LibraryError::DiskFull(text))
 }
 
-/// The size of the pieces that have to be written.
+/// The size of the extents that have to be written.
 fn needed_bytes(manifest: &Manifest, unchanged: &[usize]) -> u64 {
     let files = (0..manifest.files().len()).filter(|file| unchanged.binary_search(file).is_err());
     files.map(|file| written_bytes(manifest, file)).sum()
 }
 
-/// The size of the pieces to write for the file with the index `file`. Pieces of zeros stay holes, and are known by their hashes.
+/// The size of the extents to write for the file with the index `file`. Extents of zeros stay holes, and are known by their hashes.
 pub(super) fn written_bytes(manifest: &Manifest, file: usize) -> u64 {
     static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PIECE_BYTES as usize]);
     let mut written = 0;
-    for piece in manifest.pieces_of(file).map(Piece) {
-        let bytes = manifest.locate(piece).map_or(0, |at| at.bytes);
-        if piece::verify(manifest, piece, &ZEROS[..bytes as usize]).is_err() {
+    for extent in manifest.extents_of(file).map(Extent) {
+        let bytes = manifest.locate(extent).map_or(0, |at| at.bytes);
+        if piece::verify(manifest, extent, &ZEROS[..bytes as usize]).is_err() {
             written += u64::from(bytes);
         }
     }

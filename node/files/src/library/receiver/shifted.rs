@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_library::{
     Query, Versions,
-    piece::{PIECE_BYTES, Piece},
+    piece::{Extent, PIECE_BYTES},
     search,
     store::{Access, Metadata, Store},
     transaction::TransactionError,
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{
     Receiver,
-    reuse::{Places, write_piece},
+    reuse::{Places, write_extent},
 };
 use crate::library::{
     error::LibraryError,
@@ -41,7 +41,7 @@ impl Receiver {
     ) -> Result<DiskDownload, LibraryError> {
         let manifest = Arc::clone(download.manifest());
         let lacks_several = |file: &usize| {
-            manifest.pieces_of(*file).filter(|piece| !download.have().contains(Piece(*piece))).count() > 1
+            manifest.extents_of(*file).filter(|piece| !download.have().contains(Extent(*piece))).count() > 1
         };
         let files = (0..manifest.files().len()).filter(lacks_several);
         let mut files: Vec<(usize, String)> =
@@ -78,8 +78,8 @@ impl Receiver {
                     let (Ok(old), Ok(Some(found))) = (store.open(&path, Access::Read), store.metadata(&path)) else {
                         continue;
                     };
-                    let (pieces, first) = (manifest.pieces_of(file), manifest.pieces_of(file).start);
-                    let missing = pieces.clone().filter(|piece| !download.have().contains(Piece(*piece)));
+                    let (pieces, first) = (manifest.extents_of(file), manifest.extents_of(file).start);
+                    let missing = pieces.clone().filter(|piece| !download.have().contains(Extent(*piece)));
                     let missing = missing.map(|piece| (piece - first, anchors.get(&piece).copied())).collect();
                     let old = Opened::Stored(Arc::clone(&root), old);
                     let mut versions = OnDisk { old, download: &mut download, first, buffer: Vec::new(), job: &job };
@@ -109,7 +109,7 @@ impl Versions for OnDisk<'_> {
     }
 
     fn take(&mut self, piece: u32, offset: u64) -> Result<bool, TransactionError> {
-        let piece = Piece(self.first + piece);
+        let piece = Extent(self.first + piece);
         let Some(at) = self.download.manifest().locate(piece).filter(|_| self.job.keep_going()) else {
             return Ok(false);
         };
@@ -117,6 +117,6 @@ impl Versions for OnDisk<'_> {
         if self.old.read(offset, &mut self.buffer).is_none() {
             return Ok(false);
         }
-        write_piece(self.download, piece, &self.buffer)
+        write_extent(self.download, piece, &self.buffer)
     }
 }

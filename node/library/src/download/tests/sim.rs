@@ -17,7 +17,7 @@ use crate::{
     path::PackagePath,
     piece::{FileHashes, Piece, hashes_of_pieces},
     push::Offers,
-    serve::{self, Refused, Serve},
+    serve::{BLOCK_BYTES, Entry, Refused, Serve},
 };
 
 /// Bytes a second of 1 Gbit/s.
@@ -87,7 +87,7 @@ pub(super) struct Node {
     /// When 99 % were stored.
     pub(super) nearly: Option<Instant>,
     /// The requests of other nodes, and the order in which those are served.
-    queues: BTreeMap<usize, Serve>,
+    queues: BTreeMap<usize, Queue>,
     turns: VecDeque<usize>,
     uplink_busy: bool,
     down_free: Instant,
@@ -95,9 +95,40 @@ pub(super) struct Node {
     timer: Option<Instant>,
 }
 
+/// What a node owes to another.
+#[derive(Default)]
+struct Queue {
+    serve: Serve,
+    /// The piece that is being sent, with the offset of its next block.
+    begun: Option<(Entry, u32)>,
+}
+
+/// A frame of an answer.
+enum Frame {
+    Block { request: RequestId, piece: Piece, offset: u32, bytes: u32 },
+    End { request: RequestId },
+}
+
+impl Queue {
+    fn next_frame(&mut self) -> Option<Frame> {
+        let (entry, offset) = self.begun.take().or_else(|| Some((self.serve.pop()?, 0)))?;
+        let request = entry.request;
+        let Some((manifest, selection)) = &entry.piece else { return Some(Frame::End { request }) };
+        let (piece, left) = (selection.piece, selection.bytes(manifest) - offset);
+        self.begun = (left > BLOCK_BYTES).then_some((entry, offset + BLOCK_BYTES));
+        Some(Frame::Block { request, piece, offset, bytes: left.min(BLOCK_BYTES) })
+    }
+
+    fn cancel(&mut self, request: RequestId, piece: Piece) {
+        self.serve.handle_cancel(request, piece);
+        self.begun
+            .take_if(|(it, _)| it.request == request && it.piece.as_ref().is_some_and(|(_, it)| it.piece == piece));
+    }
+}
+
 impl Node {
     /// The next message, and which of the `ready` nodes it is for. They take turns, one block each.
-    fn next_output(&mut self, ready: &[usize]) -> Option<(usize, serve::Output)> {
+    fn next_output(&mut self, ready: &[usize]) -> Option<(usize, Frame)> {
         for to in ready {
             if !self.turns.contains(to) {
                 self.turns.push_back(*to);
@@ -105,13 +136,13 @@ impl Node {
         }
         while let Some(to) = self.turns.pop_front() {
             let Some(queue) = self.queues.get_mut(&to).filter(|_| ready.contains(&to)) else { continue };
-            let Some(output) = queue.poll_output(u64::MAX) else {
+            let Some(output) = queue.next_frame() else {
                 self.queues.remove(&to);
                 continue;
             };
             match output {
-                serve::Output::Block { .. } => self.turns.push_back(to),
-                serve::Output::End { .. } => self.turns.push_front(to),
+                Frame::Block { .. } => self.turns.push_back(to),
+                Frame::End { .. } => self.turns.push_front(to),
             }
             return Some((to, output));
         }
@@ -401,7 +432,7 @@ impl Sim {
                 let answer = match node.manners {
                     Manners::SendsNothing => return self.send(from, to, Message::End(request, End::Sent)),
                     Manners::Busy => Err(Refused::Busy(Duration::from_millis(100))),
-                    _ => node.queues.entry(from).or_default().handle_request(request, &manifest, pieces),
+                    _ => node.queues.entry(from).or_default().serve.handle_request(request, &manifest, pieces, &[]),
                 };
                 match answer {
                     Ok(()) => self.upload(to),
@@ -409,7 +440,7 @@ impl Sim {
                     Err(Refused::Invalid) => panic!("an honest node asks for what exists"),
                 }
             }
-            Message::Cancel(request, piece) => node.queues.entry(from).or_default().handle_cancel(request, piece),
+            Message::Cancel(request, piece) => node.queues.entry(from).or_default().cancel(request, piece),
             Message::Block(request, piece, bytes) => {
                 node.longest_pause = node.longest_pause.max(now - node.heard);
                 node.heard = now;
@@ -440,11 +471,11 @@ impl Sim {
         let (ready, waiting): (Vec<usize>, Vec<usize>) = self.nodes[from].queues.keys().copied().partition(is_ready);
         let mut wait = Duration::from_millis(1);
         match self.nodes[from].next_output(&ready) {
-            Some((to, serve::Output::Block { request, piece, bytes, offset, .. })) => {
+            Some((to, Frame::Block { request, piece, bytes, offset, .. })) => {
                 let node = &mut self.nodes[from];
                 node.sent += u64::from(bytes);
                 wait = Duration::from_secs_f64(f64::from(bytes) / node.up);
-                let size = self.manifest.locate(piece).map_or(0, |at| at.bytes);
+                let size = self.manifest.piece_size(piece);
                 if manners != Manners::SendsShort || offset + bytes < size {
                     self.send(to, from, Message::Block(request, piece, bytes));
                 }
@@ -456,7 +487,7 @@ impl Sim {
                     _ => {}
                 }
             }
-            Some((to, serve::Output::End { request })) => {
+            Some((to, Frame::End { request })) => {
                 self.send(to, from, Message::End(request, End::Sent));
                 wait = Duration::ZERO;
             }
@@ -496,7 +527,7 @@ impl Sim {
                     self.send(index(source), node, Message::Cancel(request, piece));
                 }
                 Output::Store { source, piece, .. } => {
-                    let bytes = self.manifest.locate(piece).expect("it exists").bytes;
+                    let bytes = self.manifest.piece_size(piece);
                     let to = &mut self.nodes[node];
                     let at = to.disk_free.max(self.now) + Duration::from_secs_f64(f64::from(bytes) / to.disk);
                     to.disk_free = at;

@@ -107,15 +107,15 @@ impl<S: Store> Download<S> {
     /// Makes the files of the complete download durable, with their dates. Returns its version file and its link list.
     ///
     /// # Errors
-    /// Pieces are missing, or the disk fails.
+    /// Extents are missing, or the disk fails.
     pub fn seal(&mut self) -> Result<GeneratedFiles, TransactionError> {
-        let missing = self.manifest.piece_count() - self.have.count();
+        let missing = self.manifest.extent_count() - self.have.count();
         if missing > 0 {
             return Err(TransactionError::Incomplete(missing));
         }
         self.apply_attributes()?;
         self.checkpoint()?;
-        // Their dates have changed since their pieces were synced.
+        // Their dates have changed since their extents were synced.
         let staged = (0..self.manifest.files().len()).filter(|file| self.is_staged(*file)).collect();
         self.sync_files(&staged)?;
         self.sync_dirs()?;

@@ -1,6 +1,6 @@
-//! A download on the disk: pieces come in any order, and at the end the package is put in place.
+//! A download on the disk: extents come in any order, and at the end the package is put in place.
 //!
-//! Files are staged in `new/` of a work folder. A *checkpoint* syncs them, and records their pieces in a journal for resuming.
+//! Files are staged in `new/` of a work folder. A *checkpoint* syncs them, and records their extents in a journal for resuming.
 
 mod for_received;
 pub(crate) mod writing;
@@ -18,10 +18,10 @@ use super::{
 use crate::{
     attributes::{Attributes, is_private},
     author::Author,
-    bitfield::PieceSet,
+    bitfield::ExtentSet,
     journal::{self, Checkpoint},
     manifest::{FileEntry, MANIFEST_BYTES_MAX, MODE_PROGRAM, Manifest},
-    piece::{self, Piece},
+    piece::{self, Extent},
     scan::KEPT_MANIFEST,
     store::{
         Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, keeps_modes, parent, path_of, read_all, remove_tree,
@@ -33,18 +33,18 @@ use crate::{
 
 /// A running download. Dropping it pauses it; [`Library::download`] then resumes it from the journal.
 ///
-/// After each [`Download::write_piece`], and when [`Download::poll_timeout`] is over, ask
+/// After each [`Download::write_extent`], and when [`Download::poll_timeout`] is over, ask
 /// [`Download::is_checkpoint_due`], and call [`Download::checkpoint`].
 #[derive(Debug)]
 pub struct Download<S: Store> {
     claim: Claim<S>,
     work: Work,
     manifest: Arc<Manifest>,
-    /// Pieces that are written.
-    have: PieceSet,
-    /// The written pieces that are not in the journal yet.
-    unsaved: BTreeSet<Piece>,
-    /// The files that hold the unsaved pieces.
+    /// Extents that are written.
+    have: ExtentSet,
+    /// The written extents that are not in the journal yet.
+    unsaved: BTreeSet<Extent>,
+    /// The files that hold the unsaved extents.
     written: BTreeSet<usize>,
     /// Files that have not been synced since the download was opened, or since they were last written.
     unsynced: BTreeSet<usize>,
@@ -53,7 +53,7 @@ pub struct Download<S: Store> {
     /// The files that lie in a received folder already or are deferred, and so are left out of `new/`.
     in_place: BTreeSet<usize>,
     is_for_received: bool,
-    /// The files that are created only when their piece comes. See [`is_made_late`].
+    /// The files that are created only when their extent comes. See [`is_made_late`].
     unmade: BTreeSet<usize>,
     /// The files that were created since the last checkpoint, and whose names are not durable.
     unnamed: Vec<usize>,
@@ -65,7 +65,7 @@ pub struct Download<S: Store> {
     broken: bool,
 }
 
-/// Whether `file` is created only when its piece comes. That saves opening it twice, and the disk works while the network
+/// Whether `file` is created only when its extent comes. That saves opening it twice, and the disk works while the network
 /// does. Names that a disk may refuse are tried at the start.
 fn is_made_late(file: &FileEntry) -> bool {
     piece::count(file.size) == 1 && file.path.as_str().is_ascii() && !file.path.is_foreign_to_windows()
@@ -122,7 +122,7 @@ impl<S: Store> Library<S> {
         let mut download = Download {
             claim,
             work,
-            have: PieceSet::empty(manifest.piece_count()),
+            have: ExtentSet::empty(manifest.extent_count()),
             manifest,
             unsaved: BTreeSet::new(),
             written: BTreeSet::new(),
@@ -195,9 +195,9 @@ impl<S: Store> Download<S> {
         &self.manifest
     }
 
-    /// The pieces that are written and can be read.
+    /// The extents that are written and can be read.
     #[must_use]
-    pub const fn have(&self) -> &PieceSet {
+    pub const fn have(&self) -> &ExtentSet {
         &self.have
     }
 
@@ -257,7 +257,8 @@ impl<S: Store> Download<S> {
         for (index, file) in files.iter().filter_map(|index| Some((*index, manifest.files().get(*index)?))) {
             let from = path_of(&self.work.name, file.path.as_str());
             let hash = || inventory::hash(&library.store, &from, file.size, &mut |_| keep_going()).ok().flatten();
-            if manifest.pieces_of(index).any(|piece| self.have.contains(Piece(piece))) || hash() != Some(file.root) {
+            if manifest.extents_of(index).any(|extent| self.have.contains(Extent(extent))) || hash() != Some(file.root)
+            {
                 continue;
             }
             let is_linked = match self.unmade.contains(&index) {
@@ -268,8 +269,8 @@ impl<S: Store> Download<S> {
                 break;
             }
             self.unmade.remove(&index);
-            for piece in manifest.pieces_of(index) {
-                self.have.insert(Piece(piece));
+            for extent in manifest.extents_of(index) {
+                self.have.insert(Extent(extent));
             }
             self.unsynced.remove(&index);
             self.linked.insert(index);
@@ -277,11 +278,11 @@ impl<S: Store> Download<S> {
         Ok(())
     }
 
-    /// Reads a stored piece, and verifies it.
+    /// Reads a stored extent, and verifies it.
     #[cfg(test)]
-    pub(super) fn read_piece(&self, piece: Piece) -> Result<Vec<u8>, TransactionError> {
-        let at = self.manifest.locate(piece).filter(|_| self.have.contains(piece));
-        let at = at.ok_or(piece::PieceError::NoSuchPiece(piece.0))?;
+    pub(super) fn read_extent(&self, extent: Extent) -> Result<Vec<u8>, TransactionError> {
+        let at = self.manifest.locate(extent).filter(|_| self.have.contains(extent));
+        let at = at.ok_or(piece::ExtentError::NoSuchExtent(extent.0))?;
         let file = self.store().open(&self.staged(at.file), Access::Read)?;
         let (mut bytes, mut read) = (vec![0; at.bytes as usize], 0);
         while read < bytes.len() {
@@ -290,7 +291,7 @@ impl<S: Store> Download<S> {
                 more => read += more,
             }
         }
-        piece::verify(&self.manifest, piece, &bytes)?;
+        piece::verify(&self.manifest, extent, &bytes)?;
         Ok(bytes)
     }
 
@@ -311,8 +312,8 @@ impl<S: Store> Download<S> {
     /// the version file has no name. Reports which existing files were kept, renamed or removed.
     ///
     /// # Errors
-    /// Pieces are missing, also if a file kept from the old version has changed; unpacking fails; the commit was
-    /// cancelled; the existing folder is not this library's; or the disk is full or fails. All pieces are kept for a
+    /// Extents are missing, also if a file kept from the old version has changed; unpacking fails; the commit was
+    /// cancelled; the existing folder is not this library's; or the disk is full or fails. All extents are kept for a
     /// retry. If the disk failed after the intent was written, recovery finishes the commit.
     pub fn commit(
         mut self,
@@ -321,7 +322,7 @@ impl<S: Store> Download<S> {
         install: Option<(&dyn Unpacker, Limits)>,
         cancel: &Cancel,
     ) -> Result<Report, TransactionError> {
-        let missing = self.manifest.piece_count() - self.have.count();
+        let missing = self.manifest.extent_count() - self.have.count();
         if missing > 0 {
             return Err(TransactionError::Incomplete(missing));
         }
@@ -380,8 +381,8 @@ impl<S: Store> Download<S> {
         let audit = library.audit_package(&name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled())?;
         let linked = self.linked.iter().map(|file| self.manifest.files()[*file].path.as_str()).collect();
         if !library.are_links_intact((&name, &new), &linked, audit.as_ref())? {
-            let pieces = self.linked.iter().flat_map(|file| self.manifest.pieces_of(*file));
-            return Err(TransactionError::Incomplete(pieces.count() as u32));
+            let extents = self.linked.iter().flat_map(|file| self.manifest.extents_of(*file));
+            return Err(TransactionError::Incomplete(extents.count() as u32));
         }
         store.sync_dir(&new)?;
         if cancel.is_cancelled() {
@@ -406,10 +407,10 @@ impl<S: Store> Download<S> {
 
     /// Creates the folders and the missing files, except those that are made late, and reads the journal.
     fn open(&mut self, received: Option<(&FolderLocation, &Unfetched)>) -> Result<(), TransactionError> {
-        let (package, pieces) = (self.manifest.id(), self.manifest.piece_count());
+        let (package, extents) = (self.manifest.id(), self.manifest.extent_count());
         let (store, journal) = (&self.claim.library.store, self.work.journal());
-        let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
-        let mut have = journal::read(package, pieces, &text);
+        let text = read_all(store, &journal, journal::bytes_max(extents))?.unwrap_or_default();
+        let mut have = journal::read(package, extents, &text);
         let new = self.work.fresh();
         let is_fresh = store.metadata(&new)?.is_none();
         if let Some((location, unfetched)) = received {
@@ -430,8 +431,8 @@ impl<S: Store> Download<S> {
                 if !is_fresh {
                     remove_tree(store, &path)?;
                 }
-                for piece in self.manifest.pieces_of(index) {
-                    have.remove(Piece(piece));
+                for extent in self.manifest.extents_of(index) {
+                    have.remove(Extent(extent));
                 }
                 continue;
             }
@@ -451,14 +452,14 @@ impl<S: Store> Download<S> {
             }
             let found = if is_fresh { None } else { store.metadata(&path)? };
             let mut metadata = found.filter(|metadata| metadata.kind == Kind::File);
-            if metadata.is_some() && !self.manifest.pieces_of(index).any(|piece| have.contains(Piece(piece))) {
-                // The file may be a hard link to one of the user's, and holds no journaled piece.
+            if metadata.is_some() && !self.manifest.extents_of(index).any(|extent| have.contains(Extent(extent))) {
+                // The file may be a hard link to one of the user's, and holds no journaled extent.
                 store.remove_file(&path)?;
                 metadata = None;
             }
             if metadata.is_none_or(|metadata| metadata.size != entry.size) {
-                for piece in self.manifest.pieces_of(index) {
-                    have.remove(Piece(piece));
+                for extent in self.manifest.extents_of(index) {
+                    have.remove(Extent(extent));
                 }
             }
             let is_version_file = is_version_file(entry);
@@ -490,9 +491,9 @@ impl<S: Store> Download<S> {
         text.extend(journal::record(package, text.len() as u64, have.iter()));
         replace_file(store, &journal, &text)?;
         self.journal = Some((store.open(&journal, Access::Write)?, text.len() as u64));
-        // These pieces are not in the journal, since their files are the user's to change.
-        for piece in self.in_place.iter().flat_map(|file| self.manifest.pieces_of(*file)) {
-            have.insert(Piece(piece));
+        // These extents are not in the journal, since their files are the user's to change.
+        for extent in self.in_place.iter().flat_map(|file| self.manifest.extents_of(*file)) {
+            have.insert(Extent(extent));
         }
         self.have = have;
         Ok(())

@@ -1,4 +1,4 @@
-//! Writes the pieces of a download, and makes them durable.
+//! Writes the extents of a download, and makes them durable.
 //!
 //! Verifying, writing and syncing take long, so each is a value of its own that can run on any thread, beside others. Only
 //! their bookkeeping needs the [`Download`]. A checkpoint covers the writes that had ended when it began.
@@ -9,7 +9,7 @@ use super::Download;
 use crate::{
     journal,
     manifest::{MODE_PROGRAM, Manifest, PackageId},
-    piece::{self, Location, PIECE_BYTES, Piece, PieceError},
+    piece::{self, Extent, ExtentError, Location, PIECE_BYTES},
     store::{Access, Kind, SYNC_BATCH, Store, StoreError, data_ranges, parent},
     transaction::{Library, TransactionError},
 };
@@ -17,33 +17,31 @@ use crate::{
 /// Files up to this size are always left in the system's cache.
 const CACHED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// The bytes of a piece, which have matched its hash. Nothing else can be written.
+/// The bytes of some extents, which have matched their hashes. Nothing else can be written.
 #[derive(Debug)]
 pub struct Verified<B> {
     package: PackageId,
-    piece: Piece,
-    at: Location,
+    extents: Vec<(Extent, Location)>,
     parts: Vec<B>,
 }
 
-/// The write of one piece. Its download must outlive it.
+/// The write of extents of one piece. Its download must outlive it.
 #[derive(Debug)]
 pub struct PieceWrite<S: Store, B> {
     library: Arc<Library<S>>,
-    path: String,
+    manifest: Arc<Manifest>,
+    /// The name of the work folder.
+    work: String,
     verified: Verified<B>,
-    /// The mode of the file, if that is [made late](super::is_made_late).
-    new_mode: Option<u32>,
+    /// For each extent, whether its file is [made late](super::is_made_late).
+    is_new: Vec<bool>,
 }
 
-/// The proof that a piece was written.
+/// The proof that extents were written.
 #[derive(Debug)]
-pub struct Written {
-    piece: Piece,
-    at: Location,
-}
+pub struct Written(Vec<(Extent, Location)>);
 
-/// The work of a checkpoint: syncs files and folders, and then records their pieces in the journal. Its download must outlive it.
+/// The work of a checkpoint: syncs files and folders, and then records their extents in the journal. Its download must outlive it.
 #[derive(Debug)]
 pub struct SyncStep<S: Store> {
     library: Arc<Library<S>>,
@@ -60,57 +58,65 @@ pub struct SyncStep<S: Store> {
 pub struct Synced<S: Store>((S::File, u64));
 
 impl<B: AsRef<[u8]>> Verified<B> {
-    /// Verifies that the bytes of all `parts`, in order, are `piece`.
+    /// Verifies that the bytes of all `parts`, in order, are those of `extents`.
     ///
     /// # Errors
     /// They are not.
-    pub fn new(manifest: &Manifest, piece: Piece, parts: Vec<B>) -> Result<Self, PieceError> {
-        let at = piece::verify_parts(manifest, piece, &parts)?;
-        Ok(Self { package: manifest.id(), piece, at, parts })
+    pub fn new(
+        manifest: &Manifest,
+        extents: impl IntoIterator<Item = Extent>,
+        parts: Vec<B>,
+    ) -> Result<Self, ExtentError> {
+        Ok(Self { package: manifest.id(), extents: piece::verify_parts(manifest, extents, &parts)?, parts })
     }
 
-    /// The bytes.
-    pub fn parts(&self) -> &[B] {
-        &self.parts
+    /// Each extent with its location and its bytes.
+    pub fn extents(&self) -> impl Iterator<Item = (Extent, Location, impl Iterator<Item = &[u8]>)> {
+        piece::split(&self.extents, &self.parts)
     }
 }
 
 impl<S: Store, B: AsRef<[u8]>> PieceWrite<S, B> {
-    /// Where the piece goes.
-    pub const fn location(&self) -> Location {
-        self.verified.at
+    /// Where the extents go.
+    pub fn locations(&self) -> impl ExactSizeIterator<Item = Location> {
+        self.verified.extents.iter().map(|(_, at)| *at)
     }
 
-    /// Writes the piece. Pass the result to [`Download::end_write`].
+    /// Writes the extents. Pass the result to [`Download::end_write`].
     ///
     /// # Errors
-    /// The disk is full or fails. The piece then remains missing.
+    /// The disk is full or fails. The extents then remain missing.
     pub fn run(self) -> Result<Written, TransactionError> {
-        let (store, Verified { piece, at, parts, .. }) = (&self.library.store, &self.verified);
-        let file = match self.new_mode {
-            Some(mode) => self.create(mode)?,
-            None => store.open(&self.path, Access::Write)?,
-        };
+        for ((_, at, parts), is_new) in self.verified.extents().zip(&self.is_new) {
+            self.write(at, parts, *is_new)?;
+        }
+        Ok(Written(self.verified.extents))
+    }
+
+    fn write<'a>(&self, at: Location, parts: impl Iterator<Item = &'a [u8]>, is_new: bool) -> Result<(), StoreError> {
+        let (store, entry) = (&self.library.store, &self.manifest.files()[at.file]);
+        let path = self.library.staged(&self.work, entry);
+        let file = if is_new { self.create(&path, entry.mode)? } else { store.open(&path, Access::Write)? };
         let (mut offset, mut written_to) = (at.offset, at.offset);
-        for part in parts.iter().map(AsRef::as_ref) {
-            // Files start out sparse and only this piece is written to this range, so zeros need not be written.
+        for part in parts {
+            // Files start out sparse and only this extent is written to this range, so zeros need not be written.
             for range in data_ranges(part) {
                 written_to = offset + range.end as u64;
                 store.write_at(&file, offset + range.start as u64, &part[range])?;
             }
             offset += part.len() as u64;
         }
-        if self.new_mode.is_some() && written_to < offset {
+        if is_new && written_to < offset {
             store.set_len(&file, offset)?;
         }
         if at.bytes == PIECE_BYTES && written_to > at.offset {
             store.begin_sync(&file, at.offset, at.bytes.into());
         }
-        Ok(Written { piece: *piece, at: *at })
+        Ok(())
     }
 
-    fn create(&self, mode: u32) -> Result<S::File, StoreError> {
-        let (store, path) = (&self.library.store, &self.path);
+    fn create(&self, path: &str, mode: u32) -> Result<S::File, StoreError> {
+        let store = &self.library.store;
         let file = match store.open(path, Access::Create) {
             // An earlier attempt has failed half way.
             Err(StoreError::Exists(_)) => store.remove_file(path).and_then(|()| store.open(path, Access::Create)),
@@ -146,54 +152,60 @@ impl<S: Store> SyncStep<S> {
 }
 
 impl<S: Store> Download<S> {
-    /// Verifies a piece against the manifest and writes it. Returns whether the piece is new.
+    /// Verifies an extent against the manifest and writes it. Returns whether the extent is new.
     ///
     /// # Errors
-    /// The bytes fail verification, or the disk is full or fails. The piece then remains missing.
-    pub fn write_piece(&mut self, now: Instant, piece: Piece, bytes: &[u8]) -> Result<bool, TransactionError> {
-        let Some(write) = self.begin_write(Verified::new(&self.manifest, piece, vec![bytes])?)? else {
+    /// The bytes fail verification, or the disk is full or fails. The extent then remains missing.
+    pub fn write_extent(&mut self, now: Instant, extent: Extent, bytes: &[u8]) -> Result<bool, TransactionError> {
+        let verified = Verified::new(&self.manifest, [extent], vec![bytes])?;
+        if self.have.contains(extent) && !self.broken {
             return Ok(false);
-        };
+        }
+        let write = self.begin_write(verified)?;
         self.end_write(now, write.run()?);
         Ok(true)
     }
 
-    /// Prepares the write of a piece that no other write is under way for. `None` if the piece is here already.
+    /// Prepares the write of missing extents that no other write is under way for.
     ///
     /// # Errors
-    /// A checkpoint has failed, or the piece is of another package.
-    pub fn begin_write<B>(&mut self, verified: Verified<B>) -> Result<Option<PieceWrite<S, B>>, TransactionError> {
+    /// A checkpoint has failed, or an extent is of another package or not missing.
+    pub fn begin_write<B>(&mut self, verified: Verified<B>) -> Result<PieceWrite<S, B>, TransactionError> {
         if self.broken {
             return Err(TransactionError::Broken);
         }
-        if verified.package != self.manifest.id() {
-            return Err(PieceError::Hash(verified.piece.0).into());
+        let is_foreign = |extent: Extent| verified.package != self.manifest.id() || self.have.contains(extent);
+        if let Some((extent, _)) = verified.extents.iter().find(|(extent, _)| is_foreign(*extent)) {
+            return Err(ExtentError::NoSuchExtent(extent.0).into());
         }
-        if self.have.contains(verified.piece) {
-            return Ok(None);
-        }
-        let file = verified.at.file;
-        let new_mode = self.unmade.contains(&file).then(|| self.manifest.files()[file].mode);
-        Ok(Some(PieceWrite { library: Arc::clone(&self.claim.library), path: self.staged(file), verified, new_mode }))
+        Ok(PieceWrite {
+            library: Arc::clone(&self.claim.library),
+            manifest: Arc::clone(&self.manifest),
+            work: self.work.name.clone(),
+            is_new: verified.extents.iter().map(|(_, at)| self.unmade.contains(&at.file)).collect(),
+            verified,
+        })
     }
 
-    /// Records a finished write. The piece can be read now, and is durable after the next checkpoint.
-    pub fn end_write(&mut self, now: Instant, Written { piece, at }: Written) {
-        if self.unmade.remove(&at.file) {
-            self.unnamed.push(at.file);
+    /// Records a finished write. Its extents can be read now, and are durable after the next checkpoint.
+    pub fn end_write(&mut self, now: Instant, Written(extents): Written) {
+        for (extent, at) in extents {
+            if self.unmade.remove(&at.file) {
+                self.unnamed.push(at.file);
+            }
+            self.unsynced.insert(at.file);
+            self.written.insert(at.file);
+            self.unsaved.insert(extent);
+            self.have.insert(extent);
+            self.checkpoint.on_written(now, at.bytes.into());
         }
-        self.unsynced.insert(at.file);
-        self.written.insert(at.file);
-        self.unsaved.insert(piece);
-        self.have.insert(piece);
-        self.checkpoint.on_written(now, at.bytes.into());
     }
 
-    /// Syncs the written pieces, then records them in the journal.
+    /// Syncs the written extents, then records them in the journal.
     ///
     /// # Errors
     /// The disk is full or fails. The download must then be opened again,
-    /// since the pieces written after the last checkpoint may be lost.
+    /// since the extents written after the last checkpoint may be lost.
     pub fn checkpoint(&mut self) -> Result<(), TransactionError> {
         let step = self.begin_checkpoint(true)?;
         self.end_checkpoint(step.run())

@@ -90,7 +90,7 @@ impl World {
         &self.origins[usize::from(self.case == Case::Update)]
     }
 
-    fn run(&self, disk: &SimStore, saved: &mut Vec<Piece>) -> Result<(), TransactionError> {
+    fn run(&self, disk: &SimStore, saved: &mut Vec<Extent>) -> Result<(), TransactionError> {
         let (library, recovered) = Library::open(disk.clone(), ID)?;
         if let Some((_, error)) = recovered.failed.into_iter().next() {
             return Err(error);
@@ -239,17 +239,17 @@ impl World {
     }
 
     /// Resumes a download from its journal, and checks that it completes.
-    fn go_on(&self, disk: &SimStore, saved: &[Piece], context: &dyn std::fmt::Debug) {
+    fn go_on(&self, disk: &SimStore, saved: &[Extent], context: &dyn std::fmt::Debug) {
         if !self.tried.borrow_mut().insert((disk.image(), Some(saved.len()))) {
             return;
         }
         let library = open(disk);
         let download = library.download("p", Arc::clone(&self.origin().manifest)).expect("goes on");
-        for piece in saved {
-            assert!(download.have().contains(*piece), "{context:?}: {piece:?} is lost");
+        for extent in saved {
+            assert!(download.have().contains(*extent), "{context:?}: {extent:?} is lost");
         }
-        for piece in download.have().iter() {
-            assert_eq!(download.read_piece(piece).expect("reads"), self.origin().piece(piece), "{context:?}");
+        for extent in download.have().iter() {
+            assert_eq!(download.read_extent(extent).expect("reads"), self.origin().extent(extent), "{context:?}");
         }
         drop(download);
         let durable = disk.lose_power(Keep::None);

@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
-    piece::{FileHasher, Piece},
+    piece::{Extent, FileHasher},
     store::{Access, create_dirs, parent, read_all, sim::SimStore, write_new},
     unpack::{Archives, Limits, Unpacker},
 };
@@ -54,8 +54,8 @@ impl Origin {
         self.manifest.id()
     }
 
-    fn piece(&self, piece: Piece) -> &[u8] {
-        let at = self.manifest.locate(piece).expect("is there");
+    fn extent(&self, extent: Extent) -> &[u8] {
+        let at = self.manifest.locate(extent).expect("is there");
         &self.files[self.manifest.files()[at.file].path.as_str()][at.offset as usize..][..at.bytes as usize]
     }
 
@@ -92,18 +92,18 @@ fn open(disk: &SimStore) -> Arc<Library<SimStore>> {
     library
 }
 
-/// Fetches the missing pieces, with a checkpoint after every second one. The next piece is written while that runs.
+/// Fetches the missing extents, with a checkpoint after every second one. The next extent is written while that runs.
 fn fetch(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,
-    saved: &mut Vec<Piece>,
+    saved: &mut Vec<Extent>,
 ) -> Result<Download<SimStore>, TransactionError> {
     let mut download = library.download("p", Arc::clone(&origin.manifest))?;
     download.link_unchanged(&library.unchanged("p", &origin.manifest, None)?, &|| true)?;
-    let missing: Vec<Piece> = download.have().missing().collect();
+    let missing: Vec<Extent> = download.have().missing().collect();
     let mut running = None;
-    for (count, piece) in missing.into_iter().enumerate() {
-        assert!(download.write_piece(Instant::now(), piece, origin.piece(piece))?);
+    for (count, extent) in missing.into_iter().enumerate() {
+        assert!(download.write_extent(Instant::now(), extent, origin.extent(extent))?);
         if count % 2 == 1 {
             running = Some((download.begin_checkpoint(true)?, download.have().iter().collect()));
         }

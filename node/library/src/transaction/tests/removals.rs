@@ -72,8 +72,8 @@ fn send_part(
     }
     library.rebase("w", &manifest)?;
     let mut download = library.download_for_received("w", manifest, (&location, &unfetched))?;
-    for piece in download.have().missing().collect::<Vec<_>>() {
-        download.write_piece(Instant::now(), piece, origin.piece(piece))?;
+    for extent in download.have().missing().collect::<Vec<_>>() {
+        download.write_extent(Instant::now(), extent, origin.extent(extent))?;
     }
     let made = download.seal()?;
     let update = library.plan(at, (&receipt, made), (&mut survey, Some(&unfetched)), &mut |_| true)?;

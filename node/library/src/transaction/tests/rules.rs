@@ -166,15 +166,15 @@ fn full_disk_in_the_middle_is_told_and_the_download_goes_on() {
 }
 
 #[test]
-fn wrong_piece_is_never_written() {
+fn wrong_extent_is_never_written() {
     let origin = Origin::new(1);
     let library = open(&SimStore::new());
     let mut download = library.download("p", Arc::clone(&origin.manifest)).expect("begins");
-    let mut bytes = origin.piece(Piece(0)).to_vec();
+    let mut bytes = origin.extent(Extent(0)).to_vec();
     bytes[0] ^= 1;
-    let outcome = download.write_piece(Instant::now(), Piece(0), &bytes);
-    assert!(matches!(outcome, Err(TransactionError::Piece(_))));
-    assert!(download.have().is_empty() && download.read_piece(Piece(0)).is_err());
+    let outcome = download.write_extent(Instant::now(), Extent(0), &bytes);
+    assert!(matches!(outcome, Err(TransactionError::Extent(_))));
+    assert!(download.have().is_empty() && download.read_extent(Extent(0)).is_err());
     assert!(matches!(download.commit("p", Vec::new(), None, &Cancel::default()), Err(TransactionError::Incomplete(4))));
 }
 
@@ -373,7 +373,7 @@ fn changed_package_is_fetched_without_what_is_the_same() {
     let disk = disk.lose_power(crate::store::sim::Keep::None);
     let library = open(&disk);
     let download = library.download("p", Arc::clone(&second.manifest)).expect("goes on");
-    assert_eq!(download.have().count(), 3, "the pieces of the file that is the same");
+    assert_eq!(download.have().count(), 3, "the extents of the file that is the same");
     drop(download);
     let download = fetch(&library, &second, &mut Vec::new()).expect("fetches the rest");
     download.commit("p", Vec::new(), None, &Cancel::default()).expect("commits");

@@ -17,6 +17,9 @@ use crate::views::{
     sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 
+/// The rate of a smaller transfer would only show the time that it takes to begin and to end.
+const RATED_BYTES_MIN: u64 = 1024 * 1024;
+
 /// Number of digits of a package id shown in tables.
 const ID_DIGITS: usize = 12;
 
@@ -182,7 +185,27 @@ pub(crate) fn deliveries(style: Style, job: &JobView) -> String {
     let mut rows: Vec<_> = job.sources.iter().zip(&job.receivers).map(row).collect();
     sort::ascending(&mut rows);
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
-    table(style, &["NODE", "OUTCOME"], rows) + &changes(job) + &note
+    table(style, &["NODE", "OUTCOME"], rows) + &changes(job) + &traffic(job) + &note
+}
+
+/// How much of a transfer has left this node, and how fast. Empty if that is too little to tell a rate.
+fn traffic(job: &JobView) -> String {
+    if job.plain_bytes < RATED_BYTES_MIN {
+        return String::new();
+    }
+    let sent = format!("sent {} in {}", amount(job.plain_bytes), duration(job.took_s));
+    [sent, sent_rate(job)].into_iter().chain(saving(job)).collect::<Vec<_>>().join(", ") + "\n"
+}
+
+/// The rate at which the data of a transfer has left this node, before compression. The receivers pass it on to each other.
+fn sent_rate(job: &JobView) -> String {
+    rate(job.plain_bytes as f64 / job.took_s.max(0.001))
+}
+
+/// What compression has saved, if that is a percent or more.
+fn saving(job: &JobView) -> Option<String> {
+    let percent = job.plain_bytes.saturating_sub(job.wire_bytes).saturating_mul(100).checked_div(job.plain_bytes)?;
+    (percent > 0).then(|| format!("compression saved {percent} %"))
 }
 
 /// What a transfer has changed and left out. Receivers with the same changes share their lines.
@@ -276,6 +299,12 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     if columns >= 50 && job.rate > 0.0 && !is_transfer(job) {
         parts.push(rate(job.rate));
     }
+    if columns >= 50 && is_transfer(job) && job.state == "running" && job.plain_bytes >= RATED_BYTES_MIN {
+        parts.push(sent_rate(job));
+    }
+    if columns >= 80 {
+        parts.extend(saving(job));
+    }
     if columns >= 70 {
         parts.extend(job.eta_s.map(|eta| format!("{} to go", duration(eta))));
     }
@@ -307,7 +336,8 @@ pub(crate) fn outcome(job: &JobView) -> String {
         bytes if job.took_s >= 1.0 => format!(", {}, {}", amount(bytes), rate(bytes as f64 / job.took_s)),
         bytes => format!(", {}", amount(bytes)),
     };
-    one_line(&format!("{done} {} in {}{bytes}", title(job), duration(job.took_s)))
+    let saving = saving(job).map(|saving| format!(", {saving}")).unwrap_or_default();
+    one_line(&format!("{done} {} in {}{bytes}{saving}", title(job), duration(job.took_s)))
 }
 
 fn title(job: &JobView) -> String {

@@ -9,7 +9,6 @@ mod table;
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
-    ops::Range,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -23,20 +22,22 @@ use banyan_library::{
     bitfield::PieceSet,
     download::{End, RequestId},
     manifest::Manifest,
-    piece::Piece,
+    piece::{Piece, Selection},
     wire::{Offer, PushState, Request, WireError},
 };
 use banyan_system::{lock, logging};
 use futures::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use serde::de::DeserializeOwned;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     time::{sleep, timeout},
 };
 
 use self::{reader::Reader, table::Table};
-use super::{Exchange, cut_through::CutThrough, disk::Received};
-use crate::library::port::LibraryRequest;
+use super::{
+    Exchange,
+    cut_through::{CutThrough, Received},
+};
+use crate::library::{jobs::Traffic, port::LibraryRequest};
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
@@ -48,8 +49,6 @@ pub(crate) const EVENT_QUEUE_MAX: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum and maximum backoff between attempts to reach a peer that jobs need.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
-/// Timeout for an answer in CBOR.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for writing requests. A healthy peer reads them at once.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,7 +61,8 @@ pub(crate) enum Command {
     Detach(u64),
     /// The job with this id has excluded the peer for misbehaving, and does not wait for data in flight.
     LeaveOut(u64),
-    Pieces(u64, RequestId, Range<u32>),
+    /// Requests consecutive pieces, at least one.
+    Pieces(u64, RequestId, Vec<Selection>),
     Cancel(u64, RequestId, Piece),
     /// Allows the peer to install the package that the job with this id has pushed, since enough targets have it.
     Install(u64),
@@ -77,6 +77,8 @@ pub(crate) struct OpenQuery {
     pub(crate) what: Query,
     /// Receives the blob, or an error if the peer violated the protocol before the blob was complete.
     pub(crate) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
+    /// Notified with each full chunk of the blob.
+    pub(crate) progress: Arc<Notify>,
 }
 
 /// An event from a peer to a job.
@@ -88,12 +90,12 @@ pub(crate) enum SourceEvent {
     Has(Vec<(u32, u32)>),
     /// The stream has ended, or the peer no longer serves the package.
     Down,
-    /// `bytes` more bytes of a piece have arrived. With the last ones, `whole` holds the complete piece.
+    /// More bytes of a piece have arrived. With the last ones, `whole` holds the complete piece.
     Block {
         request: RequestId,
         piece: Piece,
-        bytes: u32,
-        whole: Option<Received>,
+        traffic: Traffic,
+        whole: Option<Box<Received>>,
     },
     Ended(RequestId, End),
     /// The peer's progress with the pushed package.
@@ -141,22 +143,6 @@ impl Exchange {
             }
         });
         commands
-    }
-
-    /// Fetches the blob `what` from `peer`; `None` if the peer lacks it or is unreachable.
-    ///
-    /// # Errors
-    /// The peer broke the protocol.
-    pub(crate) async fn query(self: &Arc<Self>, peer: PeerId, what: Query) -> Option<Result<Vec<u8>, WireError>> {
-        let (answer, answered) = oneshot::channel();
-        self.source(peer).send(Command::Query(OpenQuery { what, answer })).await.ok()?;
-        answered.await.ok()
-    }
-
-    /// Asks `peer` a query whose answer is CBOR. `None` if no valid answer comes in time.
-    pub(crate) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, query: Query) -> Option<T> {
-        let bytes = timeout(ANSWER_TIMEOUT, self.query(peer, query)).await.ok()??.ok()?;
-        ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
     }
 }
 
@@ -334,8 +320,9 @@ impl PeerClient {
                 }
             }
             Command::Cancel(job, request, piece) => table.cancel(job, request, piece, out),
-            Command::Install(job) => table.follow(job).into_iter().for_each(|id| Request::Install { id }.put(out)),
-            Command::Withdraw(job) => table.follow(job).into_iter().for_each(|id| Request::Withdraw { id }.put(out)),
+            Command::Install(job) if let Some(id) = table.follow(job) => Request::Install { id }.put(out),
+            Command::Withdraw(job) if let Some(id) = table.follow(job) => Request::Withdraw { id }.put(out),
+            Command::Install(_) | Command::Withdraw(_) => {}
             Command::Query(query) => table.query(query, out),
         }
     }

@@ -1,12 +1,13 @@
-//! Reads a peer's responses. The bytes of a piece go into pooled segments, from which they are forwarded, hashed and written.
+//! Reads a peer's responses. The bytes of a piece go into pooled segments, from which they are forwarded and decoded.
 
 use std::{future::poll_fn, io, pin::Pin, sync::Mutex, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    compression::Encoding,
     download::RequestId,
-    piece::Piece,
-    wire::{BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, Response, WireError},
+    piece::{Piece, Selection},
+    wire::{BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, Format, HEAD_BYTES, Head, Kind as Frame, Response, WireError},
 };
 use banyan_system::{activity::Activity, lock};
 use bytes::Bytes;
@@ -14,10 +15,13 @@ use futures::{AsyncRead, AsyncReadExt};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{Attachment, SourceEvent, StreamError, table::Table};
-use crate::library::exchange::{
-    buffers::{Buffer, Buffers, SEGMENT_BYTES},
-    cut_through::Attempt,
-    disk::Received,
+use crate::library::{
+    exchange::{
+        buffers::{Buffer, Buffers, SEGMENT_BYTES},
+        cut_through::{Attempt, Received},
+        encoded::Encoded,
+    },
+    jobs::Traffic,
 };
 
 /// The least time between two reports on an incomplete piece. Each wakes the job's task, which on a fast link would cost more
@@ -41,7 +45,10 @@ struct Assembly {
     id: u64,
     request: RequestId,
     attached: Attachment,
-    piece: Piece,
+    selection: Selection,
+    format: Format,
+    plain_size: u64,
+    /// The size of the encoded piece, and how much of it has arrived.
     size: usize,
     filled: usize,
     /// The number of bytes that the job has been told of.
@@ -64,8 +71,8 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         loop {
             let head = Head::decode(self.read_array::<HEAD_BYTES>().await?)?;
             activity.note();
-            if matches!(head.kind, Frame::Block | Frame::Zeros) {
-                self.read_block(head).await?;
+            if head.kind == Frame::Block {
+                self.read_block(head.bytes as usize - BLOCK_HEAD_BYTES).await?;
                 continue;
             }
             // The frame may end the request.
@@ -82,37 +89,27 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         }
     }
 
-    async fn read_block(&mut self, Head { kind, bytes }: Head) -> Result<(), StreamError> {
-        let Block { id, piece, offset } = Block::decode(self.read_array().await?);
-        let bytes = match kind {
-            Frame::Zeros => Block::zeros(self.read_array().await?)?,
-            _ => bytes - BLOCK_HEAD_BYTES as u32,
-        };
-        if offset == 0 {
+    async fn read_block(&mut self, bytes: usize) -> Result<(), StreamError> {
+        let block = Block::decode(self.read_array().await?)?;
+        if block.offset == 0 {
             self.report().await;
-            self.current = Some(self.begin(id, Piece(piece))?);
+            self.current = Some(self.begin(block)?);
         }
-        let current = self.current.as_mut().filter(|it| (it.id, it.piece.0, it.filled) == (id, piece, offset as usize));
+        let current = self.current.as_mut().filter(|it| it.next_block() == block);
         let current = current.ok_or(WireError::Unasked("bytes of a piece out of order"))?;
-        let end = current.filled + bytes as usize;
+        let end = current.filled + bytes;
         if end > current.size {
             return Err(WireError::Unasked("more bytes than a piece has").into());
         }
         while current.filled < end {
-            let count = if kind == Frame::Zeros {
-                let room = current.room(end, &self.buffers);
-                room.fill(0);
-                room.len()
-            } else {
-                let read = poll_fn(|cx| {
-                    let read = Pin::new(&mut self.stream).poll_read(cx, current.room(end, &self.buffers));
-                    if read.is_pending() {
-                        current.forward_open();
-                    }
-                    read
-                });
-                not_at_end(read.await)?
-            };
+            let read = poll_fn(|cx| {
+                let read = Pin::new(&mut self.stream).poll_read(cx, current.room(end, &self.buffers));
+                if read.is_pending() {
+                    current.forward_open();
+                }
+                read
+            });
+            let count = not_at_end(read.await)?;
             current.advance(count);
         }
         let (is_whole, is_large) = (current.filled == current.size, current.size > SEGMENT_BYTES);
@@ -126,17 +123,31 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         Ok(())
     }
 
-    fn begin(&self, id: u64, piece: Piece) -> Result<Assembly, WireError> {
-        let asked = lock(self.table).requests.get(&id).map(|(_, request, attached, _)| (*request, attached.clone()));
-        let (request, attached) = asked.ok_or(WireError::Unasked("bytes that were not asked for"))?;
-        let at = attached.manifest.locate(piece).ok_or(WireError::Unasked("a piece that does not exist"))?;
+    fn begin(&self, Block { id, piece, format, .. }: Block) -> Result<Assembly, WireError> {
+        let (request, attached, selection) = {
+            let table = lock(self.table);
+            let (_, request, attached, asked) =
+                table.requests.get(&id).ok_or(WireError::Unasked("bytes that were not asked for"))?;
+            // The planner notices a piece that is not in the request.
+            let selection = asked.get(piece.wrapping_sub(asked[0].piece.0) as usize).copied();
+            (*request, attached.clone(), selection.unwrap_or(Selection::whole(Piece(piece))))
+        };
+        let plain_size = selection.bytes(&attached.manifest);
+        if plain_size == 0 {
+            return Err(WireError::Unasked("a piece that does not exist"));
+        }
+        if format.bytes > plain_size || (format.encoding == Encoding::Plain && format.bytes < plain_size) {
+            return Err(WireError::Unasked("a piece of another size"));
+        }
         Ok(Assembly {
             id,
             request,
-            attempt: attached.cut_through.as_ref().and_then(|cut_through| cut_through.begin(self.peer, piece)),
+            attempt: attached.cut_through.as_ref().and_then(|it| it.begin(self.peer, selection, format)),
             attached,
-            piece,
-            size: at.bytes as usize,
+            selection,
+            format,
+            plain_size: plain_size.into(),
+            size: format.bytes as usize,
             filled: 0,
             reported: 0,
             segments: Vec::new(),
@@ -147,12 +158,18 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
     /// Tells the job what has arrived of the current piece since the last report, and hands it over if it is whole.
     async fn report(&mut self) {
         let Some(current) = self.current.as_mut().filter(|it| it.filled > it.reported) else { return };
-        let bytes = (current.filled - std::mem::replace(&mut current.reported, current.filled)) as u32;
-        let (request, piece, events) = (current.request, current.piece, current.attached.events.clone());
-        let whole = self.current.take_if(|it| it.filled == it.size);
-        let whole = whole.map(|it| Received { segments: it.segments, attempt: it.attempt });
+        // The planner counts plain bytes, so it is told the same share of those.
+        let plain = |bytes: usize| bytes as u64 * current.plain_size / current.size as u64;
+        let (filled, before) = (current.filled, current.reported);
+        let traffic = Traffic { plain_bytes: plain(filled) - plain(before), wire_bytes: (filled - before) as u64 };
+        current.reported = filled;
+        let (request, piece, events) = (current.request, current.selection.piece, current.attached.events.clone());
+        let whole = self.current.take_if(|it| it.filled == it.size).map(|it| {
+            let encoded = Encoded { format: it.format, segments: it.segments };
+            Box::new(Received { source: self.peer, selection: it.selection, encoded, attempt: it.attempt })
+        });
         self.reported_at = Instant::now();
-        self.tell(&events, SourceEvent::Block { request, piece, bytes, whole }).await;
+        self.tell(&events, SourceEvent::Block { request, piece, traffic, whole }).await;
     }
 
     async fn tell(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>, event: SourceEvent) {
@@ -195,6 +212,11 @@ fn not_at_end(read: io::Result<usize>) -> io::Result<usize> {
 }
 
 impl Assembly {
+    /// The header that the next block must have.
+    const fn next_block(&self) -> Block {
+        Block { id: self.id, piece: self.selection.piece.0, offset: self.filled as u32, format: self.format }
+    }
+
     /// The offset of the open segment in the piece.
     const fn open_at(&self) -> usize {
         self.segments.len() * SEGMENT_BYTES
@@ -240,6 +262,7 @@ impl Assembly {
 mod tests {
     use std::sync::Arc;
 
+    use banyan_library::{bitfield::PieceSet, piece::PIECE_BYTES};
     use futures::TryStreamExt;
     use tokio::{sync::watch, time::timeout};
 
@@ -251,15 +274,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_are_forwarded_at_each_pause_and_reported_every_few_milliseconds() {
-        let content = samples::content(300_000);
-        let manifest = samples::manifest(&content);
-        let cut_through = Arc::new(CutThrough::new(Arc::clone(&manifest), watch::Sender::new(())));
+        let (content, manifest) = (samples::content(300_000), samples::manifest(&vec![0; 2 * PIECE_BYTES as usize]));
+        let (whole, format) = (Selection::whole(Piece(0)), Format { encoding: Encoding::Zstd, bytes: 300_000 });
+        let cut_through = Arc::new(CutThrough::new(PieceSet::empty(3), watch::Sender::new(())));
         cut_through.set_in_ring(true);
-        cut_through.on_requested(ONE, 0..1);
-        let (_, follower) = cut_through.subscribe(0..1).pop().expect("it passes");
+        cut_through.on_requested(ONE, &[whole]);
+        let follower = cut_through.subscribe(Piece(0)).expect("it passes");
         let ((events, mut inbox), mut table) = (mpsc::channel(16), Table::default());
         let attachment = Attachment { manifest, events, offer: None, cut_through: Some(cut_through) };
-        table.pieces(7, &attachment, RequestId(0), 0..1, &mut Vec::new());
+        table.pieces(7, &attachment, RequestId(0), vec![whole], &mut Vec::new());
         let (wire, stream) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
         let (table, activity) = (Mutex::new(table), Activity::default());
         let mut reading =
@@ -268,20 +291,20 @@ mod tests {
         let (mut forwarded, mut reports, mut received) = (Vec::new(), Vec::new(), None);
         for (block, offset) in content.chunks(50_000).zip((0..).step_by(50_000)) {
             let mut frame = Vec::new();
-            Block { id: 1, piece: 0, offset }.put(&mut frame, 50_000);
+            Block { id: 1, piece: 0, offset, format }.put(&mut frame, 50_000);
             wire.unbounded_send(Ok([&frame, block].concat())).expect("it is open");
             assert!(timeout(Duration::from_millis(2), &mut reading).await.is_err(), "it goes on");
-            while let Forward::Chunk(chunk) = follower.borrow().read(forwarded.len(), content.len()) {
+            while let Forward::Bytes(_, chunk) = follower.borrow().read(whole, forwarded.len()) {
                 forwarded.extend_from_slice(&chunk);
             }
             // The last segment waits for the hash.
             assert!(forwarded == content[..(offset as usize + 50_000).min(2 * SEGMENT_BYTES)], "{offset}");
-            if let Ok((_, SourceEvent::Block { bytes, whole, .. })) = inbox.try_recv() {
-                reports.push(bytes);
+            if let Ok((_, SourceEvent::Block { traffic, whole, .. })) = inbox.try_recv() {
+                reports.push((traffic.wire_bytes, traffic.plain_bytes));
                 received = whole;
             }
         }
-        assert_eq!(reports, [200_000, 100_000]);
-        assert!(received.expect("it is whole").segments.concat() == content);
+        assert_eq!(reports, [(200_000, 699_050), (100_000, 349_526)]);
+        assert!(received.expect("it is whole").encoded.segments.concat() == content);
     }
 }

@@ -3,13 +3,14 @@
 //! A *follow* request subscribes to the pieces that the peer has of a package. A *blob* is a response that arrives in chunks,
 //! such as a manifest.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use banyan_library::{
+    answer::Answer,
     bitfield::PieceSet,
     download::{End, RequestId},
-    piece::Piece,
-    wire::{Blob, Offer, Request, Response, WireError},
+    piece::{Piece, Selection},
+    wire::{Blob, CHUNK_BYTES, Offer, Request, Response, WireError},
 };
 
 use super::{Attachment, OpenQuery, SourceEvent};
@@ -21,7 +22,7 @@ pub(crate) struct Table {
     pub(super) queries: BTreeMap<u64, (OpenQuery, Blob)>,
     /// The follow and push requests, each as (job id, attachment, response blob).
     follows: BTreeMap<u64, (u64, Attachment, Blob)>,
-    pub(crate) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
+    pub(crate) requests: BTreeMap<u64, (u64, RequestId, Attachment, Vec<Selection>)>,
     /// Maps (job id, the download's request id) to the request id on the stream.
     ids: BTreeMap<(u64, RequestId), u64>,
 }
@@ -60,7 +61,9 @@ impl Table {
         }
         // Blocks that are already in flight still arrive, and are dropped.
         for (id, (_, _, _, pieces)) in self.requests.iter().filter(|(_, (other, ..))| *other == job) {
-            pieces.clone().for_each(|piece| Request::Cancel { id: *id, piece }.put(out));
+            for selection in pieces {
+                Request::Cancel { id: *id, piece: selection.piece.0 }.put(out);
+            }
         }
         self.ids.retain(|(other, _), _| *other != job);
     }
@@ -78,12 +81,12 @@ impl Table {
         job: u64,
         attached: &Attachment,
         request: RequestId,
-        pieces: Range<u32>,
+        pieces: Vec<Selection>,
         out: &mut Vec<u8>,
     ) {
-        let id = self.id();
-        Request::Pieces { id, package: attached.manifest.id(), first: pieces.start, count: pieces.end - pieces.start }
-            .put(out);
+        let (id, first, count) = (self.id(), pieces[0].piece.0, pieces.len() as u32);
+        let partial = pieces.iter().copied().filter(|selection| !selection.is_whole()).collect();
+        Request::Pieces { id, package: attached.manifest.id(), first, count, partial }.put(out);
         self.requests.insert(id, (job, request, attached.clone(), pieces));
         self.ids.insert((job, request), id);
     }
@@ -107,7 +110,7 @@ impl Table {
         match answer {
             Response::Blob { id, bytes } => {
                 if let Some((query, blob)) = self.queries.get_mut(&id) {
-                    blob.expect(bytes, query.what.answer_bytes_max())?;
+                    blob.expect(bytes, Answer::blob_bytes_max(query.what))?;
                 } else if let Some((_, attached, blob)) = self.follows.get_mut(&id) {
                     blob.expect(bytes, attached.manifest.piece_count().div_ceil(8) as usize)?;
                 } else if id > self.next {
@@ -141,8 +144,12 @@ impl Table {
     /// Handles a chunk of a catalog, a manifest or a set of pieces. Chunks of requests that are no longer pending are
     /// dropped.
     pub(super) fn on_chunk(&mut self, id: u64, bytes: &[u8]) -> Result<JobEvent, WireError> {
-        if let Some((_, blob)) = self.queries.get_mut(&id) {
+        if let Some((query, blob)) = self.queries.get_mut(&id) {
             blob.push(bytes)?;
+            // A peer that sends a byte now and then must not keep the caller for ever.
+            if bytes.len() == CHUNK_BYTES {
+                query.progress.notify_one();
+            }
             if let Some(bytes) = blob.take()
                 && let Some((query, _)) = self.queries.remove(&id)
             {

@@ -1,6 +1,6 @@
 //! Serves the library requests of peers. Each peer has one stream, and one task that owns the state of that *session*.
 
-mod blocks;
+mod outgoing;
 mod sessions;
 mod subscriptions;
 mod upload;
@@ -65,8 +65,14 @@ impl Exchange {
             let (from_peer, to_peer) = stream.split();
             let ((answers, answered), (uploads, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
             let subscriptions = Mutex::new(Subscriptions::new(Arc::clone(&exchange), peer));
-            let requests =
-                Requests { peer, handler: &*handler, subscriptions: &subscriptions, answers: &answers, uploads };
+            let requests = Requests {
+                exchange: &exchange,
+                peer,
+                handler: &*handler,
+                subscriptions: &subscriptions,
+                answers: &answers,
+                uploads,
+            };
             let upload = Upload::new(Arc::clone(&exchange), session);
             let result = tokio::select! {
                 () = ended.cancelled() => Ok(()),
@@ -84,6 +90,7 @@ impl Exchange {
 
 /// Where the requests of a peer go.
 struct Requests<'a> {
+    exchange: &'a Arc<Exchange>,
     peer: PeerId,
     handler: &'a dyn Handler,
     subscriptions: &'a Mutex<Subscriptions>,
@@ -108,18 +115,20 @@ impl Requests<'_> {
             activity.note();
             // A failed send means that the session is ending.
             match Request::decode(&frame)? {
-                Request::Query { id, query } => match self.handler.answer(self.peer, query).await {
-                    Some(bytes) => {
-                        for frame in blob_frames(id, &bytes) {
-                            let _ = self.answers.send(frame).await;
+                Request::Query { id, query } => {
+                    match self.exchange.answer(query, self.handler.answer(self.peer, query)).await {
+                        Some(bytes) => {
+                            for frame in blob_frames(id, &bytes) {
+                                let _ = self.answers.send(frame).await;
+                            }
+                        }
+                        None => {
+                            let mut gone = Vec::new();
+                            Response::Gone { id }.put(&mut gone);
+                            let _ = self.answers.send(gone).await;
                         }
                     }
-                    None => {
-                        let mut gone = Vec::new();
-                        Response::Gone { id }.put(&mut gone);
-                        let _ = self.answers.send(gone).await;
-                    }
-                },
+                }
                 request @ (Request::Pieces { .. } | Request::Cancel { .. }) => drop(self.uploads.send(request).await),
                 request => {
                     let out = lock(self.subscriptions).handle(request, self.handler);

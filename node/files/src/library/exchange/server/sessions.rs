@@ -1,6 +1,6 @@
 //! The list of the peers that are being served, for the limits that hold for all of them together.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{collections::BTreeMap, num::NonZero, sync::Mutex, thread};
 
 use banyan_gossip::PeerId;
 use banyan_library::serve::{Config, Refused};
@@ -8,15 +8,17 @@ use banyan_system::lock;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of concurrent disk reads.
-const READS_MAX: usize = 4;
+/// The number of pieces that are read and compressed at a time is that of the cores, within these bounds.
+const LOADS: (usize, usize) = (4, 8);
 
 /// The open sessions.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     list: Mutex<List>,
-    /// Sessions take turns at the disk in the order in which they ask.
-    pub(crate) reads: Semaphore,
+    /// Sessions take turns at reading and compressing, in the order in which they ask.
+    pub(super) loads: Semaphore,
+    /// The number of cores that compress.
+    pub(super) threads: usize,
 }
 
 /// Identifies a session. A peer's old session may still be ending when its next one begins.
@@ -41,7 +43,8 @@ struct Session {
 
 impl Default for Sessions {
     fn default() -> Self {
-        Self { list: Mutex::default(), reads: Semaphore::new(READS_MAX) }
+        let threads = thread::available_parallelism().map_or(1, NonZero::get).min(LOADS.1);
+        Self { list: Mutex::default(), loads: Semaphore::new(threads.max(LOADS.0)), threads }
     }
 }
 

@@ -51,8 +51,8 @@ pub(crate) struct Subscriptions {
 /// A peer's subscription to the new pieces of a package.
 struct Subscription {
     package: PackageId,
-    /// The pieces that were already announced to the peer.
-    announced: PieceSet,
+    /// The pieces that were already announced to the peer. `None` until this node has any part of the package.
+    announced: Option<PieceSet>,
 }
 
 /// A push of the peer, and what the peer has been told of it.
@@ -76,7 +76,11 @@ impl Subscriptions {
             {
                 Response::Gone { id }.put(&mut out);
             }
-            Request::Follow { id, package } => self.subscribe(id, package, &mut out),
+            Request::Follow { id, package } => {
+                let mut subscription = Subscription { package, announced: None };
+                subscription.poll(id, (&self.exchange, &self.peer), &mut out);
+                self.packages.insert(id, subscription);
+            }
             Request::Unfollow { id } => {
                 self.packages.remove(&id);
                 self.pushes.remove(&id);
@@ -101,13 +105,6 @@ impl Subscriptions {
         out
     }
 
-    fn subscribe(&mut self, id: u64, package: PackageId, out: &mut Vec<u8>) {
-        let Some(held) = self.exchange.packages.held(package) else { return Response::Gone { id }.put(out) };
-        let announced = self.exchange.advertised_pieces(&self.peer, &held);
-        out.extend(blob_frames(id, &announced.to_bytes()).flatten());
-        self.packages.insert(id, Subscription { package, announced });
-    }
-
     /// The frames that tell the peer of new pieces, removed packages, and the state of its pushes.
     fn poll(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -124,22 +121,31 @@ impl Subscriptions {
                 push.state = Some(state);
             }
         }
-        self.packages.retain(|id, subscription| {
-            let Some(held) = self.exchange.packages.held(subscription.package) else {
-                Response::Gone { id: *id }.put(&mut out);
-                return false;
-            };
-            if !subscription.announced.is_full() {
-                put_new_pieces(
-                    *id,
-                    &mut subscription.announced,
-                    self.exchange.advertised_pieces(&self.peer, &held),
-                    &mut out,
-                );
-            }
-            true
-        });
+        self.packages.retain(|id, subscription| subscription.poll(*id, (&self.exchange, &self.peer), &mut out));
         out
+    }
+}
+
+impl Subscription {
+    /// Appends the news for `peer` to `out`. Returns whether the subscription goes on.
+    fn poll(&mut self, id: u64, (exchange, peer): (&Exchange, &PeerId), out: &mut Vec<u8>) -> bool {
+        match (exchange.content(self.package), &mut self.announced) {
+            // The targets of a push follow each other before all of them have begun to fetch.
+            (None, None) => {}
+            (None, Some(_)) => {
+                Response::Gone { id }.put(out);
+                return false;
+            }
+            (Some(content), None) => {
+                let announced = self.announced.insert(exchange.advertised_pieces(peer, &content));
+                out.extend(blob_frames(id, &announced.to_bytes()).flatten());
+            }
+            (Some(_), Some(announced)) if announced.is_full() => {}
+            (Some(content), Some(announced)) => {
+                put_new_pieces(id, announced, exchange.advertised_pieces(peer, &content), out);
+            }
+        }
+        true
     }
 }
 

@@ -114,12 +114,12 @@ impl Receiver {
             root: Arc::clone(&root),
             folder: folder.clone(),
             title,
+            deferred: manifest.pieces_with([]),
+            have: Mutex::new(manifest.whole_pieces(opened.have())),
             manifest,
             authors: authors.clone(),
             attributes,
             in_place: BTreeMap::new(),
-            deferred: Vec::new(),
-            have: Mutex::new(opened.have().clone()),
         });
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {

@@ -25,7 +25,7 @@ use banyan_library::{
     Unfetched, Work,
     attributes::Attributes,
     author::Author,
-    piece::{PIECE_BYTES, Piece},
+    piece::{Extent, PIECE_BYTES},
     store::StoreError,
     transaction::{Receipt, TransactionError},
     version_file::{Title, VERSION_FILE},
@@ -238,11 +238,10 @@ impl Receiver {
         let old = (&to.root, Places::ReceivedFolder(to.location.clone()));
         fetched.download =
             self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &bad_sources)).await?;
-        let deferred = fetched.unfetched.deferred.iter().flat_map(|file| incoming.receipt.manifest.pieces_of(*file));
-        let deferred: Vec<Piece> = deferred.map(Piece).collect();
-        let mut have = fetched.download.have().clone();
-        for piece in &deferred {
-            have.remove(*piece);
+        let deferred = incoming.receipt.manifest.pieces_with(fetched.unfetched.deferred.iter().copied());
+        let mut have = incoming.receipt.manifest.whole_pieces(fetched.download.have());
+        for piece in deferred.iter() {
+            have.remove(piece);
         }
         let partial = Arc::new(Partial {
             root: Arc::clone(&to.root),
@@ -430,9 +429,9 @@ fn copy_made(download: &mut DiskDownload, to: &Destination) -> Result<(), Librar
     let manifest = Arc::clone(download.manifest());
     for (index, file) in manifest.files().iter().enumerate() {
         let bytes = to.earlier.as_ref().and_then(|earlier| earlier.made(file)).unwrap_or_default();
-        for (piece, bytes) in manifest.pieces_of(index).zip(bytes.chunks(PIECE_BYTES as usize)) {
-            match download.write_piece(Instant::now(), Piece(piece), bytes) {
-                Ok(_) | Err(TransactionError::Piece(_)) => {}
+        for (extent, bytes) in manifest.extents_of(index).zip(bytes.chunks(PIECE_BYTES as usize)) {
+            match download.write_extent(Instant::now(), Extent(extent), bytes) {
+                Ok(_) | Err(TransactionError::Extent(_)) => {}
                 Err(error) => return Err(error.into()),
             }
         }

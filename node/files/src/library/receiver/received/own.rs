@@ -1,11 +1,11 @@
-//! A node that is a target of its own transfer. It copies the pieces from the source instead of fetching them.
+//! A node that is a target of its own transfer. It copies the extents from the source instead of fetching them.
 
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use banyan_library::piece::Piece;
+use banyan_library::piece::Extent;
 use banyan_system::platform::files::{canonical, identity};
 
 use super::{Fetched, destination::resolve};
@@ -13,7 +13,7 @@ use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
     packages::{Listing, Snapshot},
-    receiver::{Receiver, reuse::write_piece},
+    receiver::{Receiver, reuse::write_extent},
 };
 
 impl Receiver {
@@ -38,23 +38,23 @@ impl Receiver {
             let (download, manifest) = (&mut fetched.download, &snapshot.manifest);
             let changed = || LibraryError::Changed(format!("{} has changed while it was being sent", job.name));
             let unread = || snapshot.check().err().unwrap_or_else(changed);
-            let had = download.have().iter().filter_map(|piece| manifest.locate(piece));
+            let had = download.have().iter().filter_map(|extent| manifest.locate(extent));
             let (mut bytes, mut buffer) = (had.map(|at| u64::from(at.bytes)).sum::<u64>(), Vec::new());
             for file in 0..manifest.files().len() {
-                let missing: Vec<Piece> =
-                    manifest.pieces_of(file).map(Piece).filter(|piece| !download.have().contains(*piece)).collect();
+                let missing: Vec<Extent> =
+                    manifest.extents_of(file).map(Extent).filter(|extent| !download.have().contains(*extent)).collect();
                 if missing.is_empty() {
                     continue;
                 }
                 let opened = snapshot.open(file).ok_or_else(unread)?;
-                for (piece, at) in missing.into_iter().filter_map(|piece| Some((piece, manifest.locate(piece)?))) {
+                for (extent, at) in missing.into_iter().filter_map(|extent| Some((extent, manifest.locate(extent)?))) {
                     if !job.keep_going() {
                         download.checkpoint()?;
                         return Err(LibraryError::Cancelled);
                     }
                     buffer.resize(at.bytes as usize, 0);
                     opened.read(at.offset, &mut buffer).ok_or_else(unread)?;
-                    if !write_piece(download, piece, &buffer)? {
+                    if !write_extent(download, extent, &buffer)? {
                         return Err(changed());
                     }
                     bytes += u64::from(at.bytes);

@@ -60,7 +60,7 @@ impl Progress {
         };
         let manifest = &incoming.receipt.manifest;
         let files = manifest.files().len() as u64;
-        let margin = RECORDS_BYTES.0 + RECORDS_BYTES.1 * files + RECORDS_BYTES.2 * u64::from(manifest.piece_count());
+        let margin = RECORDS_BYTES.0 + RECORDS_BYTES.1 * files + RECORDS_BYTES.2 * u64::from(manifest.extent_count());
         let free = free_bytes(&to.root.path).unwrap_or(u64::MAX).saturating_add(space_check.paused_bytes);
         // The sender knows of the holes that are smaller than a piece too.
         let whole_bytes = incoming.attributes().stored_bytes.unwrap_or(u64::MAX).min(manifest.bytes());

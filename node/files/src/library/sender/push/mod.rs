@@ -179,7 +179,7 @@ impl Push {
         }
         let offers = Offers::new(self.manifest.piece_sizes(), wave.iter().copied());
         let offers = self.offers.insert(watch::Sender::new(offers));
-        self.sender.exchange.set_offers(self.manifest.id(), Some(offers.subscribe()));
+        self.sender.exchange.set_offers(&self.job, Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(wave, &events, &mut inbox).await;
         drop(inbox);
@@ -189,7 +189,7 @@ impl Push {
         let answered = self.targets.end_round(result.is_err());
         self.send_signals();
         self.commands.clear();
-        self.sender.exchange.set_offers(self.manifest.id(), None);
+        self.sender.exchange.set_offers(&self.job, None);
         if let Some(offers) = self.offers.take() {
             let offers = offers.borrow();
             for (peer, target) in self.targets.iter_mut().filter(|(peer, _)| **peer != me) {

@@ -4,14 +4,14 @@
 //! The record has only the hash of the transfer's *description*, its options and file attributes. Any receiver can supply
 //! that.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
     Body, Description, DescriptionId, Duty, Permits, Query, Sender, SignedRecord, Subject, Swarm, Task, TransferName,
 };
 use futures::{StreamExt, stream};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::inspection::withdrawn_received;
@@ -25,8 +25,6 @@ use crate::library::{
 
 /// Maximum number of sources that one attempt asks for the description, and how many of them at a time.
 const ASKED_MAX: (usize, usize) = (16, 2);
-/// Timeout for one source to send the description.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Receiver {
     /// The live peers that are known to have the content of `record`, in random order. Those that have only a part come last.
@@ -144,10 +142,10 @@ impl Receiver {
         }
         let mut sources = self.sources_for(record);
         sources.truncate(ASKED_MAX.0);
-        let ask = |peer| timeout(TIMEOUT, self.exchange.ask::<Description>(peer, Query::Description(id)));
+        let ask = |peer| self.exchange.ask::<Description>(peer, Query::Description(id));
         let mut answers = stream::iter(sources).map(ask).buffer_unordered(ASKED_MAX.1);
         while let Some(answer) = answers.next().await {
-            if let Some(description) = answer.ok().flatten().filter(|description| description.id() == id) {
+            if let Some(description) = answer.filter(|description| description.id() == id) {
                 return Some(description);
             }
         }

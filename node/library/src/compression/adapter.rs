@@ -1,0 +1,230 @@
+//! Chooses the level of compression for one peer: higher while the link is the bottleneck, lower or off while the processors
+//! are.
+//!
+//! The level follows the share of the time that the compressing threads are busy. That says nothing about processors
+//! elsewhere on the path. So on a fast link, where they may be the limit, the adapter now and then tries the other of *off* and
+//! the fastest level, and keeps the one that moves more data.
+
+use std::time::{Duration, Instant};
+
+use super::Encoding;
+
+/// The levels of zstd that are used. Each takes about twice the time of the one before.
+const LEVELS: [i32; 4] = [1, 3, 6, 9];
+/// The level is reconsidered after this time.
+const WINDOW: Duration = Duration::from_millis(100);
+/// The level rises while the threads are busy for less than the first share of the time, and falls above the second.
+const BUSY_SHARES: (f64, f64) = (1.0 / 12.0, 1.0 / 3.0);
+/// A link is slow if one thread would be busy for less than this share of the time to compress as many bytes as it carries.
+/// A trial without compression would waste such a link, and could gain next to nothing.
+const SLOW_LINK_SHARE: f64 = 1.0 / 16.0;
+/// On a fast link, compression must raise the rate by this factor.
+const GAIN_MIN: f64 = 1.1;
+/// The first and the longest pause between two trials. It doubles.
+const TRIAL_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
+
+/// How hard to compress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Level(usize);
+
+/// What it took to compress a piece, and what that gained.
+#[derive(Debug, Clone, Copy)]
+pub struct Cost {
+    /// The level that was asked for.
+    pub level: Level,
+    /// The result.
+    pub encoding: Encoding,
+    /// The piece's size.
+    pub plain_bytes: u64,
+    /// Its size on the wire.
+    pub wire_bytes: u64,
+    /// By the wall clock, so that it grows when other work competes for the processors.
+    pub time: Duration,
+}
+
+/// The level for one peer.
+#[derive(Debug)]
+pub struct Adapter {
+    threads: usize,
+    level: Level,
+    window: Option<Window>,
+    /// The latest rate of plain bytes with and without compression, in bytes a second.
+    rate_on: f64,
+    rate_off: f64,
+    /// The mean number of threads that were compressing in the last window.
+    busy_threads: f64,
+    next_trial: Option<Instant>,
+    trial_pause: Duration,
+}
+
+/// The sums over the pieces that were sent since `begun`.
+#[derive(Debug)]
+struct Window {
+    begun: Instant,
+    plain_bytes: u64,
+    wire_bytes: u64,
+    /// The plain bytes of the pieces that a higher level would shrink further.
+    zstd_bytes: u64,
+    time: Duration,
+}
+
+impl Level {
+    /// Only zeros are compressed.
+    pub const OFF: Self = Self(0);
+    /// The level to begin with.
+    pub const FASTEST: Self = Self(1);
+    const BEST: Self = Self(LEVELS.len());
+
+    /// The level as zstd counts. `None` if it is off.
+    pub(super) fn number(self) -> Option<i32> {
+        Some(LEVELS[self.0.checked_sub(1)?])
+    }
+}
+
+impl Window {
+    const fn new(begun: Instant) -> Self {
+        Self { begun, plain_bytes: 0, wire_bytes: 0, zstd_bytes: 0, time: Duration::ZERO }
+    }
+}
+
+impl Adapter {
+    /// An adapter for a node that compresses on up to `threads` threads.
+    #[must_use]
+    pub const fn new(threads: usize) -> Self {
+        Self {
+            threads,
+            level: Level::FASTEST,
+            window: None,
+            rate_on: 0.0,
+            rate_off: 0.0,
+            busy_threads: 0.0,
+            next_trial: None,
+            trial_pause: TRIAL_PAUSES.0,
+        }
+    }
+
+    /// The level for the next piece.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    /// The number of pieces to read and compress ahead, so that the link does not wait for them.
+    #[must_use]
+    pub fn pieces_ahead(&self) -> usize {
+        (2 + (2.0 * self.busy_threads) as usize).min(self.threads + 2)
+    }
+
+    /// Notes that a piece has been sent.
+    pub fn on_sent(&mut self, now: Instant, cost: Cost) {
+        // A window begins when a piece has left, and holds only pieces of the present level.
+        let Some(window) = self.window.as_mut().filter(|_| cost.level == self.level) else {
+            self.window = Some(Window::new(now));
+            return;
+        };
+        window.plain_bytes += cost.plain_bytes;
+        window.wire_bytes += cost.wire_bytes;
+        window.zstd_bytes += if cost.encoding == Encoding::Zstd { cost.plain_bytes } else { 0 };
+        window.time += cost.time;
+        if now >= window.begun + WINDOW {
+            let window = std::mem::replace(window, Window::new(now));
+            self.level = self.next_level(now, &window);
+        }
+    }
+
+    fn next_level(&mut self, now: Instant, window: &Window) -> Level {
+        let seconds = (now - window.begun).as_secs_f64();
+        let (plain, is_trial_due) = (window.plain_bytes as f64, self.next_trial.is_none_or(|due| due <= now));
+        self.busy_threads = window.time.as_secs_f64() / seconds;
+        if self.level == Level::OFF {
+            self.rate_off = plain / seconds;
+            return if is_trial_due || self.pays() { Level::FASTEST } else { Level::OFF };
+        }
+        self.rate_on = plain / seconds;
+        let is_link_slow = self.busy_threads * window.wire_bytes as f64 / plain < SLOW_LINK_SHARE;
+        if self.level == Level::FASTEST && !is_link_slow && (is_trial_due || !self.pays()) {
+            self.next_trial = Some(now + self.trial_pause);
+            self.trial_pause = (2 * self.trial_pause).min(TRIAL_PAUSES.1);
+            return Level::OFF;
+        }
+        let busy_share = self.busy_threads / self.threads as f64;
+        if busy_share > BUSY_SHARES.1 || 2 * window.zstd_bytes < window.plain_bytes {
+            Level(self.level.0 - 1).max(Level::FASTEST)
+        } else if busy_share < BUSY_SHARES.0 {
+            Level(self.level.0 + 1).min(Level::BEST)
+        } else {
+            self.level
+        }
+    }
+
+    fn pays(&self) -> bool {
+        self.rate_on > GAIN_MIN * self.rate_off
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A model of a transfer. Rates are in MB a second.
+    #[derive(Clone, Copy)]
+    struct Path {
+        link: f64,
+        threads: usize,
+        /// The size after the fastest level, as a share.
+        ratio: f64,
+        /// What the receiver can take of compressed and of plain data, in plain bytes.
+        receiver: (f64, f64),
+    }
+
+    impl Path {
+        /// The cost of a piece of 1 MB, and the time for which it occupies the bottleneck.
+        fn piece(self, level: Level) -> (Cost, f64) {
+            let (shrinks, step) = (level != Level::OFF && self.ratio < 1.0, level.0 as i32 - 1);
+            let ratio = if shrinks { self.ratio * 0.95_f64.powi(step) } else { 1.0 };
+            let time = if level == Level::OFF { 0.0 } else { 2_f64.powi(step) / if shrinks { 330.0 } else { 5000.0 } };
+            let (encoding, receiver) =
+                if shrinks { (Encoding::Zstd, self.receiver.0) } else { (Encoding::Plain, self.receiver.1) };
+            let (wire_bytes, seconds) = ((ratio * 1e6) as u64, time);
+            let cost =
+                Cost { level, encoding, plain_bytes: 1_000_000, wire_bytes, time: Duration::from_secs_f64(seconds) };
+            (cost, (ratio / self.link).max(time / self.threads as f64).max(1.0 / receiver))
+        }
+
+        /// The levels of the pieces of half a minute, if each is chosen two pieces ahead.
+        fn levels(self) -> Vec<Level> {
+            let (mut adapter, mut levels) = (Adapter::new(self.threads), vec![Level::FASTEST; 2]);
+            let (start, mut seconds) = (Instant::now(), 0.0);
+            while seconds < 30.0 {
+                let (cost, time) = self.piece(levels[levels.len() - 2]);
+                seconds += time;
+                adapter.on_sent(start + Duration::from_secs_f64(seconds), cost);
+                levels.push(adapter.level());
+            }
+            levels
+        }
+    }
+
+    #[test]
+    fn every_path_gets_nearly_the_rate_of_its_best_level() {
+        for link in [1.0, 4.0, 12.0, 120.0, 300.0, 1200.0, 3000.0] {
+            for threads in [1, 2, 8] {
+                for ratio in [0.3, 0.7, 1.0] {
+                    for receiver in [(1e9, 1e9), (100.0, 150.0)] {
+                        let path = Path { link, threads, ratio, receiver };
+                        let best = (0..=LEVELS.len()).map(|it| 30.0 / path.piece(Level(it)).1).fold(0.0, f64::max);
+                        let share = path.levels().len() as f64 / best;
+                        assert!(share > 0.84, "{share} at {link} MB/s, {threads} threads, {ratio}, {receiver:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_slow_link_gets_the_best_level_unless_the_data_does_not_shrink() {
+        let slow = Path { link: 1.0, threads: 2, ratio: 0.3, receiver: (1e9, 1e9) };
+        assert!(slow.levels().is_sorted() && slow.levels().ends_with(&[Level::BEST]));
+        assert!(Path { ratio: 1.0, ..slow }.levels().iter().all(|level| *level == Level::FASTEST));
+    }
+}
