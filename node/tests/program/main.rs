@@ -43,6 +43,7 @@ mod rtmp;
 mod send;
 mod send_arguments;
 mod send_colleagues;
+mod send_compressed;
 mod send_dry_runs;
 mod send_in_place;
 mod send_links;
