@@ -188,7 +188,7 @@ impl Liar {
                 put(Block { offset: block.offset + first.len() as u32, ..block }, &[rest, &[7]].concat());
             }
             Lie::Expands if block.offset == 0 => {
-                let (encoding, bomb) = compress(&vec![0; 64 * PIECE_BYTES as usize], Level::OFF).expect("zeros shrink");
+                let (encoding, bomb) = compress(&vec![0; 4 * PIECE_BYTES as usize], Level::OFF).expect("zeros shrink");
                 if bomb.len() < block.format.bytes as usize {
                     put(Block { format: Format { encoding, bytes: bomb.len() as u32 }, ..block }, &bomb);
                 } else {

@@ -138,16 +138,11 @@ pub(crate) async fn fetched_once(a: &Path, b: &Path) -> Shared {
     host
 }
 
-/// Bytes of which no two pieces are the same.
+/// Bytes that do not shrink, and of which no two pieces are the same. Longer content begins with shorter content.
 pub(crate) fn content(bytes: usize) -> Vec<u8> {
-    // The tests are not optimised, so a loop over each byte would take seconds.
-    let mut content = Vec::from_iter(0..=u8::MAX).repeat(bytes.div_ceil(256));
+    let mut content = vec![0; bytes.next_multiple_of(8)];
+    fastrand::Rng::with_seed(1).fill(&mut content);
     content.truncate(bytes);
-    for (number, piece) in (0u64..).zip(content.chunks_mut(1 << 16)) {
-        let stamp = number.to_le_bytes();
-        let stamped = piece.len().min(stamp.len());
-        piece[..stamped].copy_from_slice(&stamp[..stamped]);
-    }
     content
 }
 
