@@ -3,7 +3,7 @@
 
 use std::{fs::File, sync::Arc};
 
-use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, NodeMessage, Retire, UNREAD, decode, encode, frame};
+use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, NodeMessage, Retire, UNREAD, decode, encode, frame, order_frames};
 use banyan_files::library::{Listing, Order, Unread};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -18,8 +18,15 @@ pub(crate) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, Ab
     let bytes =
         encode(&order).ok_or_else(|| Failure::usage("its path is not UTF-8", "rename the folder that it is in"))?;
     let (answers, body) = mpsc::channel(1);
-    answers.try_send(frame(&[&bytes])).expect("the channel is new");
-    let response = client.converse("/v1/send", body).await?;
+    let write = async {
+        for frame in order_frames(&bytes) {
+            answers.send(frame).await.ok()?;
+        }
+        Some(())
+    };
+    // If the order cannot be written, the response says why.
+    let response = tokio::join!(client.converse("/v1/send", body), write).0?;
+    drop(bytes);
     let (begun, job) = oneshot::channel();
     let reader =
         AbortOnDropHandle::new(banyan_system::spawn(answer(Arc::new(order.listing), response, answers, begun)));

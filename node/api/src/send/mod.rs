@@ -1,9 +1,9 @@
 //! `POST /v1/send`: the bidirectional protocol between `banyan send` and its node.
 //!
 //! Both bodies are open at the same time, and consist of frames: a length (u32 BE), then that many bytes. The request
-//! begins with an [`Order`] as CBOR. The response has a [`NodeMessage`] as CBOR in each frame. The command answers each
-//! [`NodeMessage::Read`] with a frame: [`DATA`] and the bytes, or [`UNREAD`] and an [`Unread`] as CBOR. So a node that runs as a
-//! service sends files that only the command's user can read, and no copy is made.
+//! begins with an [`Order`] as CBOR, in as many [frames](order_frames) as it takes. The response has a [`NodeMessage`] as CBOR in
+//! each frame. The command answers each [`NodeMessage::Read`] with a frame: [`DATA`] and the bytes, or [`UNREAD`] and an
+//! [`Unread`] as CBOR. So a node that runs as a service sends files that only the command's user can read, and no copy is made.
 //!
 //! Programs use the simpler [request] instead. Both share the syntax of [targets], and the [listing] of a source.
 //!
@@ -36,15 +36,13 @@ use super::{Shared, error::ApiError, query::NoQuery, streaming};
 pub const DATA: u8 = 0;
 /// The first byte of an answer that says why they were not read.
 pub const UNREAD: u8 = 1;
-/// Largest order, in bytes; enough for the listing of the largest package.
-const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Largest frame after the order, in bytes.
+/// Largest frame, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
 /// Maximum number of node selectors (choices) in an order, and the length of each in bytes.
 pub const CHOICES_MAX: (usize, usize) = (4096, 256);
 /// The lowest rate limit, in bytes per second. Below it, receivers would consider the sender stalled.
 pub const RATE_MIN: u64 = 64 * 1024;
-/// The time that the command has for its order, and for each answer.
+/// The time that the command has for each frame of its order, and for each answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A message from the node to the command.
@@ -100,12 +98,33 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> Frames<B> {
             self.buffer.extend_from_slice(self.body.frame().await?.ok()?.data_ref()?);
         }
     }
+
+    /// Joins the [`order_frames`]. `None` if one is late or broken, or they have more than `bytes_max` together.
+    async fn order(&mut self, bytes_max: u64) -> Option<Vec<u8>> {
+        let mut order = Vec::new();
+        loop {
+            let frame = timeout(ANSWER_TIMEOUT, self.next(FRAME_BYTES_MAX)).await.ok()??;
+            if (order.len() + frame.len()) as u64 > bytes_max {
+                return None;
+            }
+            order.extend_from_slice(&frame);
+            if frame.len() < FRAME_BYTES_MAX {
+                return Some(order);
+            }
+        }
+    }
 }
 
 /// The frame that consists of `parts`.
 pub fn frame(parts: &[&[u8]]) -> Bytes {
     let bytes = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).unwrap_or(u32::MAX);
     [&[&bytes.to_be_bytes()[..]], parts].concat().concat().into()
+}
+
+/// The frames of an encoded order. All have [`FRAME_BYTES_MAX`] but the last, which may be empty.
+pub fn order_frames(order: &[u8]) -> impl Iterator<Item = Bytes> {
+    let (full, rest) = order.split_at(order.len() - order.len() % FRAME_BYTES_MAX);
+    full.chunks(FRAME_BYTES_MAX).chain([rest]).map(|bytes| frame(&[bytes]))
 }
 
 /// Encodes a message. `None` if it has a path that is not UTF-8.
@@ -121,7 +140,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 pub(super) async fn send(State(shared): State<Shared>, _: NoQuery, body: Body) -> Result<Response, ApiError> {
     let mut answers = Frames::new(body);
-    let order = timeout(ANSWER_TIMEOUT, answers.next(ORDER_BYTES_MAX)).await.ok().flatten();
+    let order = answers.order(Order::BYTES_MAX).await;
     let short = order.as_ref().filter(|bytes| bytes.len() <= FRAME_BYTES_MAX);
     if let Some(Retire { retire }) = short.and_then(|bytes| decode(bytes)) {
         check_choices(&retire)?;
@@ -217,6 +236,17 @@ mod tests {
         let mut frames = Frames::new(streaming::body(stream::iter(chunks)));
         for expected in [Some(&b"abc"[..]), Some(b""), None] {
             assert_eq!(frames.next(3).await.as_deref(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_order_may_take_several_frames_and_is_bounded() {
+        for length in [0, 1, FRAME_BYTES_MAX, 2 * FRAME_BYTES_MAX + 1] {
+            let order: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
+            let sent: Vec<Bytes> = order_frames(&order).chain(order_frames(&[&order[..], b"x"].concat())).collect();
+            let mut frames = Frames::new(streaming::body(stream::iter(sent)));
+            assert!(frames.order(length as u64).await == Some(order), "{length}");
+            assert!(frames.order(length as u64).await.is_none(), "{length}");
         }
     }
 }

@@ -68,7 +68,7 @@ fn catalogs_are_bounded_and_checked() {
     assert!(wire("x", 1).is_ok());
     assert_eq!(wire("", 1), Err(CatalogError::Entry(PackageId([1; 32]))));
     assert_eq!(wire("a\nb", 1), Err(CatalogError::Entry(PackageId([1; 32]))));
-    assert_eq!(wire("x", 1_000_001), Err(CatalogError::Entry(PackageId([1; 32]))));
+    assert_eq!(wire("x", FILES_MAX as u32 + 1), Err(CatalogError::Entry(PackageId([1; 32]))));
 }
 
 #[test]

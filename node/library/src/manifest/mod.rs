@@ -10,6 +10,7 @@
 //! are checked against the file contents only when the pieces arrive.
 
 mod layout;
+mod limits;
 
 use std::{fmt, str::FromStr};
 
@@ -17,16 +18,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use serde_bytes::{ByteArray, ByteBuf, Bytes};
 
 use self::layout::Layout;
+pub use self::limits::{FILES_MAX, MANIFEST_BYTES_MAX, check_size};
 use super::{
     path::{Collision, EMPTY_FOLDER, PackagePath, check_collisions},
     piece::{self, FileHashes, Hash, PIECE_BYTES},
 };
 
-/// Maximum number of files in a package.
-pub const FILES_MAX: usize = 1_000_000;
-/// Largest encoded manifest, in bytes. This also limits the number of pieces, so that a package has at most 2 TiB in
-/// large files. A decoded manifest takes a few times its encoded size in memory.
-pub const MANIFEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The mode of a file that is not executable.
 pub const MODE_FILE: u32 = 0o644;
 /// The mode of an executable file.
@@ -73,7 +70,10 @@ pub struct Manifest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// The manifest is too large.
-    #[error("the manifest has more than 1000000 files or 67108864 bytes")]
+    #[error(
+        "it has more than {FILES_MAX} files, or the list of their names and hashes takes more than {} MiB",
+        MANIFEST_BYTES_MAX >> 20
+    )]
     Large,
     /// The bytes are not the CBOR of a manifest.
     #[error("the manifest cannot be read: {0}")]

@@ -11,14 +11,14 @@ use std::{
 use serde_bytes::ByteBuf;
 
 use crate::{
-    manifest::{FileEntry, Manifest},
+    manifest::{FileEntry, MANIFEST_BYTES_MAX, Manifest},
     piece::{FileHashes, Hash},
     store::{Metadata, Store, StoreError, path_of, read_all, replace_file},
     transaction::legacy,
 };
 
 /// Largest index that is read or written, in bytes. Each file takes about 150 bytes, plus 32 bytes per MiB of its size.
-pub const INDEX_BYTES_MAX: u64 = 512 * 1024 * 1024;
+pub const INDEX_BYTES_MAX: u64 = 4 * MANIFEST_BYTES_MAX as u64;
 /// Timestamp granularity, in ns. If a file is read within this time of its last change,
 /// it may change again without getting a new timestamp.
 pub(crate) const TICK_NS: i128 = 2_000_000_000;

@@ -1,7 +1,7 @@
 //! Scanning a package's folder to build its manifest.
 
 use super::{
-    manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError},
+    manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError, check_size},
     path::{InvalidPath, PackagePath},
     piece::{FileHasher, FileHashes, PIECE_BYTES},
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_if_valid},
@@ -208,6 +208,10 @@ pub fn scan_contents<S: Store>(
     now_ns: i128,
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<Manifest, ScanError> {
+    let room = FILES_MAX.saturating_sub(files.len());
+    let folders: Vec<_> = empty_folders.iter().filter_map(|folder| FileEntry::empty_folder(folder)).take(room).collect();
+    let counted = folders.iter().filter(|_| index.has_folders(dir)).map(|folder| (folder.path.as_str(), 0));
+    check_size(files.iter().map(|file| (file.path.as_str(), file.metadata.size)).chain(counted))?;
     let modes = kept_modes(store, dir, files)?;
     let mut entries = Vec::with_capacity(files.len() + empty_folders.len());
     for file in files {
@@ -218,8 +222,7 @@ pub fn scan_contents<S: Store>(
     }
     index.retain(dir, |path| files.binary_search_by(|file| file.path.as_str().cmp(path)).is_ok());
     if index.has_folders(dir) {
-        let room = FILES_MAX - entries.len();
-        entries.extend(empty_folders.iter().filter_map(|folder| FileEntry::empty_folder(folder)).take(room));
+        entries.extend(folders);
     }
     Ok(Manifest::new(entries)?)
 }
@@ -393,6 +396,16 @@ mod tests {
         write_new(&disk, "p/version.ini", b"version=2").expect("writes");
         let outcome = scan(&disk, "p", &mut Index::default(), LATER, |_| true);
         std::assert_matches!(outcome, Err(ScanError::Manifest(ManifestError::Collision(_))));
+    }
+
+    #[test]
+    fn package_beyond_the_limits_is_refused_before_a_file_is_read() {
+        let disk = SimStore::new();
+        package(&disk);
+        let mut contents = contents(&disk, "p").expect("lists");
+        contents.files[1].metadata.size = 1 << 50;
+        let outcome = scan_contents(&disk, "p", &contents, &mut Index::default(), LATER, |_| panic!("a file is read"));
+        std::assert_matches!(outcome, Err(ScanError::Manifest(ManifestError::Large)));
     }
 
     #[test]

@@ -28,8 +28,8 @@ pub(crate) use ops::{SYNC_BATCH, data_ranges, is_zero, parent, read_if_valid, st
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;
-/// Maximum number of entries in one folder; such a listing takes about 100 MiB.
-pub const DIR_ENTRIES_MAX: usize = 1_100_000;
+/// Maximum number of entries in one folder: all files of a package, and some of the user's. Each takes about 100 bytes.
+pub const DIR_ENTRIES_MAX: usize = crate::manifest::FILES_MAX + 100_000;
 
 /// The kind of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     Audience, Availability, Removal, Sender as SenderId, Subject, Terms, TransferOptions,
     catalog::{Entry, Holding},
-    manifest::PackageId,
+    manifest::{MANIFEST_BYTES_MAX, PackageId},
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::{lock, logging};
@@ -96,6 +96,11 @@ pub struct Order {
     /// Set by the node if this is a standing transfer.
     #[serde(default)]
     pub declaration: Option<Declaration>,
+}
+
+impl Order {
+    /// Largest encoded order, in bytes. It may have each path of the manifest twice, and also the folders and links.
+    pub const BYTES_MAX: u64 = 4 * MANIFEST_BYTES_MAX as u64;
 }
 
 /// The state of the source when a transfer is prepared.

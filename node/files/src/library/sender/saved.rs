@@ -23,7 +23,7 @@ const FOLDER: &str = "sendings";
 /// The ending of the file with the nodes that have a transfer.
 const DONE: &str = "done";
 /// Size limit of either file; enough for the largest order.
-const FILE_BYTES_MAX: u64 = 257 * 1024 * 1024;
+const FILE_BYTES_MAX: u64 = Order::BYTES_MAX + 1024 * 1024;
 /// A transfer without `keep_offering` does not resume if it is older than this. Receivers keep its pieces as long.
 const AGE_MAX: Duration = Duration::from_hours(24);
 /// After a restart, the nodes that were online get this long to reappear.

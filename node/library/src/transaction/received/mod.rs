@@ -64,7 +64,7 @@ const RECORDS_DIR: &str = ".banyan/sent";
 /// Where the last damaged record is set aside.
 const RECORD_DAMAGED: &str = ".banyan/sent.damaged";
 /// Size limit of a record and of a plan.
-const RECORD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const RECORD_BYTES_MAX: u64 = 8 * crate::manifest::MANIFEST_BYTES_MAX as u64;
 
 /// The record of a received folder.
 #[derive(Debug, Clone)]

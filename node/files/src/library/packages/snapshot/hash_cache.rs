@@ -9,6 +9,7 @@ use std::{
 use banyan_gossip::sort;
 use banyan_library::{
     cbor,
+    manifest::MANIFEST_BYTES_MAX,
     piece::{FileHashes, Hash},
 };
 use banyan_system::{platform::files::make_private_dir, state_file::StateFile};
@@ -21,7 +22,7 @@ const SIZE_MIN: u64 = 64 * 1024;
 /// Maximum number of sources. Beyond it, the one that was saved longest ago is forgotten.
 const SOURCES_MAX: usize = 256;
 /// Bound of the file of one source; enough for the largest manifest.
-const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const FILE_BYTES_MAX: u64 = 2 * MANIFEST_BYTES_MAX as u64;
 
 /// The hashes of a source's files, by path.
 pub(crate) type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
