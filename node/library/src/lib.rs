@@ -50,7 +50,7 @@ pub use download::ring::FOLLOWED;
 pub use download::seeders::{CongestedSeeders, Swarm};
 pub use download::topology::{Position, Topology};
 pub use excludes::{Excludes, NameRules, TooManyRules};
-pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
+pub use link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
 pub use link_paths::{PathEntry, resolves};
 pub use options::{INLINE_LINK_LIST_BYTES_MAX, TransferOptions};
 pub use path::fold;

@@ -19,7 +19,7 @@ pub const LINKS_DIR: &str = ".sent-by-banyan";
 /// The path of the link list in a transfer.
 pub const LINK_LIST: &str = ".sent-by-banyan/links";
 /// Largest link list, in bytes.
-pub(crate) const LINK_LIST_BYTES_MAX: usize = MANIFEST_BYTES_MAX;
+pub const LINK_LIST_BYTES_MAX: usize = MANIFEST_BYTES_MAX;
 /// Levels of folders that the library puts above a package while it works on it.
 const WORK_DEPTH: usize = 4;
 

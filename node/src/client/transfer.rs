@@ -3,7 +3,9 @@
 
 use std::{fs::File, sync::Arc};
 
-use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, NodeMessage, Retire, UNREAD, decode, encode, frame, order_frames};
+use banyan_api::send::{
+    DATA, FRAME_BYTES_MAX, Frames, NodeMessage, Retire, UNREAD, decode, encode, frame, order_frames,
+};
 use banyan_files::library::{Listing, Order, Unread};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};

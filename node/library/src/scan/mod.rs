@@ -1,7 +1,9 @@
 //! Scanning a package's folder to build its manifest.
 
 use super::{
-    manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError, check_size},
+    manifest::{
+        FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError, check_size,
+    },
     path::{InvalidPath, PackagePath},
     piece::{FileHasher, FileHashes, PIECE_BYTES},
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_if_valid},
@@ -209,7 +211,8 @@ pub fn scan_contents<S: Store>(
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<Manifest, ScanError> {
     let room = FILES_MAX.saturating_sub(files.len());
-    let folders: Vec<_> = empty_folders.iter().filter_map(|folder| FileEntry::empty_folder(folder)).take(room).collect();
+    let folders: Vec<_> =
+        empty_folders.iter().filter_map(|folder| FileEntry::empty_folder(folder)).take(room).collect();
     let counted = folders.iter().filter(|_| index.has_folders(dir)).map(|folder| (folder.path.as_str(), 0));
     check_size(files.iter().map(|file| (file.path.as_str(), file.metadata.size)).chain(counted))?;
     let modes = kept_modes(store, dir, files)?;

@@ -2,25 +2,21 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fs,
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock},
 };
 
-use banyan_gossip::sort;
 use banyan_library::{
     hash_piece, hashes_of_pieces,
-    piece::{self, FileHashes, Hash, PIECE_BYTES},
+    piece::{FileHashes, Hash, PIECE_BYTES},
 };
 use banyan_system::{lock, logging};
 
 use super::{
     Files, ReadFault,
-    hash_cache::{self, SourceHashes},
+    hash_cache::{self, SourceHashes, hash_count},
     listing::{Listing, Unread},
 };
 use crate::{
@@ -28,10 +24,10 @@ use crate::{
     parallel,
 };
 
-/// Number of sources whose hashes are remembered. Each file takes about 200 bytes, plus 32 bytes per MiB of its size.
+/// Number of sources whose hashes are remembered. Each file takes 20 bytes, plus 32 bytes per MiB that it has begun.
 const REMEMBERED_MAX: usize = 4;
-/// Maximum number of pieces; a manifest has no room for the hashes of more.
-const PIECES_MAX: u64 = banyan_library::manifest::MANIFEST_BYTES_MAX as u64 / 32;
+/// Fewer files than this are looked up in the cache without a thread of their own.
+const LOOKUPS_MIN: usize = 1024;
 /// Age in nanoseconds by which the system has written a changed page back. Linux does after 35 s.
 const DIRTY_NS_MAX: i128 = 60_000_000_000;
 /// Maximum number of files that one transfer syncs. Each sync may cost a flush of the disk's cache.
@@ -48,8 +44,27 @@ pub(crate) struct SentHashes {
     data_dir: Option<PathBuf>,
 }
 
-/// The hashes of a file, or the reason to leave it out.
-type Hashed = Result<FileHashes, Unread>;
+/// The hashes of the files of a listing.
+#[derive(Debug)]
+pub(super) struct Hashed {
+    /// The hashes of the pieces of all files, in order. The cache shares them.
+    pieces: Arc<Vec<Hash>>,
+    /// The index in `pieces` at which each file begins, followed by the number of all.
+    starts: Vec<u32>,
+    /// The files that are left out, by index, each with the reason.
+    pub(super) unread: BTreeMap<usize, Unread>,
+}
+
+impl Hashed {
+    fn pieces_of(&self, file: usize) -> &[Hash] {
+        &self.pieces[self.starts[file] as usize..self.starts[file + 1] as usize]
+    }
+
+    /// The hashes of the file with the index `file`, which has `size` bytes and was read.
+    pub(super) fn of_file(&self, file: usize, size: u64) -> FileHashes {
+        hashes_of_pieces(size, self.pieces_of(file).to_vec())
+    }
+}
 
 impl SentHashes {
     pub(crate) fn new(data_dir: Option<&Path>) -> Self {
@@ -69,83 +84,119 @@ impl SentHashes {
         }
     }
 
-    /// The hashes of all `files`, in order. Only those that have changed since they were last sent are read. Blocks.
-    pub(crate) fn of(&self, files: &Files, keep_going: KeepGoing<'_>) -> Result<Vec<Hashed>, LibraryError> {
+    /// The hashes of all `files`, which have to fit into a manifest. Only those that have changed since they were last
+    /// sent are read. Blocks.
+    pub(super) fn of(&self, files: &Files, keep_going: KeepGoing<'_>) -> Result<Hashed, LibraryError> {
         let Listing { source, files: listed, .. } = &files.listing;
         let saved = self.file_of(&files.listing);
         let recent = lock(&self.recent).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
-        let known = recent.or_else(|| hash_cache::load(saved.as_ref()?).map(Arc::new));
-        let cached = |index: usize| {
-            if let Some(unread) = files.left_out.get(&index) {
-                return Some(Err(unread.clone()));
-            }
-            let (stamp, hashes) = known.as_ref()?.get(&listed[index].path)?;
-            // If the `send` command cannot read for the node, a file that the node cannot open must be reported now.
-            let is_valid = *stamp == listed[index].stamp && (files.command.is_some() || files.open(index).is_ok());
-            is_valid.then(|| Ok(hashes.clone()))
-        };
-        let (begun_ns, all) = (now_ns(), (0..listed.len()).map(cached).collect::<Vec<_>>());
-        let unknown: Vec<usize> = (0..listed.len()).filter(|index| all[*index].is_none()).collect();
-        write_back(files, &unknown, begun_ns, keep_going);
-        let mut fresh = hash(files, &unknown, keep_going)?.into_iter();
-        let all: Vec<Hashed> = all.into_iter().filter_map(|hashes| hashes.or_else(|| fresh.next())).collect();
-        let settled = match known {
-            Some(known) if unknown.is_empty() => known,
-            _ => {
-                let settled = listed.iter().zip(&all).filter(|(file, _)| file.stamp.is_settled(begun_ns));
-                let settled =
-                    settled.filter_map(|(file, it)| Some((file.path.clone(), (file.stamp, it.clone().ok()?))));
-                let settled = settled.collect();
-                if let Some(Err(error)) = saved.map(|file| hash_cache::save(&file, &settled)) {
-                    logging::warn!(%error, "what is sent will be read again after a restart");
-                }
-                Arc::new(settled)
-            }
+        let known = recent.or_else(|| hash_cache::load(saved.as_ref()?).map(Arc::new)).unwrap_or_default();
+        let begun_ns = now_ns();
+        let (mut hashed, unknown) = look_up(files, &known);
+        let is_settled = |file: &usize| listed.at(*file).stamp.is_settled(begun_ns);
+        let dirty = write_back(files, unknown.iter().copied().filter(is_settled), begun_ns, keep_going);
+        hash(files, &unknown, &mut hashed, keep_going)?;
+
+        let is_lasting = |file: &usize| is_settled(file) && !dirty.contains(file) && !hashed.unread.contains_key(file);
+        let lasting = (0..listed.len()).filter(is_lasting);
+        let largest_new = unknown.into_iter().filter(is_lasting).map(|file| listed.at(file).stamp.size).max();
+        if let Some(file) = saved
+            && largest_new >= Some(hash_cache::SIZE_MIN)
+            && let Err(error) = hash_cache::save(&file, lasting.clone().map(|it| (listed.at(it), hashed.pieces_of(it))))
+        {
+            logging::warn!(%error, "what is sent will be read again after a restart");
+        }
+        let remembered = if largest_new.is_none() {
+            known
+        } else {
+            let starts = lasting.map(|file| (listed.at(file), hashed.starts[file]));
+            Arc::new(SourceHashes::new(starts, Arc::clone(&hashed.pieces)))
         };
         let mut sources = lock(&self.recent);
         sources.retain(|(path, _)| path != source);
         if sources.len() == REMEMBERED_MAX {
             sources.pop_front();
         }
-        sources.push_back((source.clone(), settled));
-        Ok(all)
+        sources.push_back((source.clone(), remembered));
+        Ok(hashed)
     }
+}
+
+/// The hashes of `files` as far as they are `known`, and the indices of the files that have yet to be read. Blocks.
+fn look_up(files: &Files, known: &SourceHashes) -> (Hashed, Vec<usize>) {
+    let listed = &files.listing.files;
+    // If the `send` command cannot read for the node, a file that the node cannot open must be reported now.
+    let cached =
+        |file: &usize| known.get(listed.at(*file)).filter(|_| files.command.is_some() || files.open(*file).is_ok());
+    let all: Vec<usize> = (0..listed.len()).collect();
+    let found = parallel::in_parts(&all, LOOKUPS_MIN, |part| part.iter().map(cached).collect());
+    let mut pieces = Vec::with_capacity(listed.iter().map(|file| hash_count(file.stamp.size)).sum());
+    let (mut starts, mut unknown) = (vec![0], Vec::new());
+    for (file, cached) in found.into_iter().enumerate() {
+        match cached {
+            Some(hashes) => pieces.extend(hashes),
+            None => pieces.resize(pieces.len() + hash_count(listed.at(file).stamp.size), Hash::default()),
+        }
+        // A manifest has room for fewer than 2^32 hashes.
+        starts.push(pieces.len() as u32);
+        if cached.is_none() && !files.left_out.contains_key(&file) {
+            unknown.push(file);
+        }
+    }
+    (Hashed { pieces: Arc::new(pieces), starts, unread: files.left_out.clone() }, unknown)
 }
 
 /// Syncs the largest of the files with the indices `which` that have changed shortly before `now_ns`. A write through a
 /// memory mapping changes a file's times only if its page is clean, so a hash of a dirty page would be remembered for later
-/// writes too. Blocks.
-fn write_back(files: &Files, which: &[usize], now_ns: i128, keep_going: KeepGoing<'_>) {
-    let stamp = |file: &usize| files.listing.files[*file].stamp;
-    let mut recent: Vec<&usize> =
-        which.iter().filter(|file| i128::from(stamp(file).changed_ns) + DIRTY_NS_MAX > now_ns).collect();
-    sort::by_key(&mut recent, |file| Reverse(stamp(file).size));
-    for file in recent.into_iter().take(SYNCS_MAX) {
-        if keep_going()
-            && let Ok(Some(opened)) = files.open(*file)
-        {
-            // A disk that fails shows when the file is read.
-            let _ = opened.sync_data();
-        }
+/// writes too. Returns those that have only one piece instead: to read them again next time takes less than a sync. Blocks.
+fn write_back(
+    files: &Files,
+    which: impl Iterator<Item = usize>,
+    now_ns: i128,
+    keep_going: KeepGoing<'_>,
+) -> BTreeSet<usize> {
+    let stamp = |file: &usize| files.listing.files.at(*file).stamp;
+    let mut recent: Vec<usize> =
+        which.filter(|file| i128::from(stamp(file).changed_ns) + DIRTY_NS_MAX > now_ns).collect();
+    if recent.len() > SYNCS_MAX {
+        recent.select_nth_unstable_by_key(SYNCS_MAX, |file| (Reverse(stamp(file).size), *file));
+        recent.truncate(SYNCS_MAX);
     }
+    let dirty = recent.extract_if(.., |file| hash_count(stamp(file).size) == 1).collect();
+    // Syncs that run at the same time share a commit of the file system's journal.
+    parallel::in_parts(&recent, 1, |part| {
+        for file in part {
+            if keep_going()
+                && let Ok(Some(opened)) = files.open(*file)
+            {
+                // A disk that fails shows when the file is read.
+                let _ = opened.sync_data();
+            }
+        }
+        Vec::<()>::new()
+    });
+    dirty
 }
 
-/// Reads and hashes the files with the indices `which`. The threads take neighbouring pieces, so a disk still reads nearly
-/// in order. Blocks.
-fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec<Hashed>, LibraryError> {
-    let size = |file: usize| files.listing.files[file].stamp.size;
-    // An empty file is opened, too.
-    let count = |file: usize| piece::count(size(file)).max(1);
-    if which.iter().fold(0, |all: u64, file| all.saturating_add(count(*file))) > PIECES_MAX {
-        return Err(LibraryError::BadSource("it cannot be sent: it is larger than a package may be".to_owned()));
-    }
-    let offsets = |file: usize| (0..count(file)).map(move |piece| (file, piece * u64::from(PIECE_BYTES)));
-    let (pieces, next): (Vec<(usize, u64)>, _) =
-        (which.iter().copied().flat_map(offsets).collect(), AtomicUsize::new(0));
-    let unread: Mutex<BTreeMap<usize, Unread>> = Mutex::default();
+/// Reads the files with the ascending indices `which`, and completes `hashed`. The threads take neighbouring pieces, so a
+/// disk still reads nearly in order. Blocks.
+fn hash(files: &Files, which: &[usize], hashed: &mut Hashed, keep_going: KeepGoing<'_>) -> Result<(), LibraryError> {
+    let Hashed { pieces, starts, unread } = hashed;
+    let threads = parallel::threads().min(which.iter().map(|file| (starts[file + 1] - starts[*file]) as usize).sum());
+    let (mut rest, mut passed) = (&mut Arc::make_mut(pieces)[..], 0);
+    let queue = Mutex::new(which.iter().flat_map(|&file| {
+        let (start, end) = (starts[file] as usize, starts[file + 1] as usize);
+        let slots = &mut rest.split_off_mut(..end - passed).expect("each piece has a slot")[start - passed..];
+        passed = end;
+        (0..).zip(slots).map(move |(piece, slot): (u64, _)| (file, piece * u64::from(PIECE_BYTES), slot))
+    }));
+    let next = || lock(&queue).next();
+    let (unread, failure) = (Mutex::new(unread), OnceLock::new());
     let work = || {
-        let (mut found, mut open, mut buffer) = (Vec::new(), None, vec![0; PIECE_BYTES as usize]);
-        while let Some(&(file, offset)) = pieces.get(next.fetch_add(1, Ordering::Relaxed)) {
+        let (mut open, mut buffer) = (None, vec![0; PIECE_BYTES as usize]);
+        while failure.get().is_none()
+            && let Some((file, offset, slot)) = next()
+        {
             if !keep_going() {
                 return Err(LibraryError::Cancelled);
             }
@@ -156,39 +207,31 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
                 Some((last, opened)) if last == file => Ok(opened),
                 _ => files.open(file),
             };
-            let bytes = &mut buffer[..(size(file) - offset).min(PIECE_BYTES.into()) as usize];
+            let size = files.listing.files.at(file).stamp.size;
+            let bytes = &mut buffer[..(size - offset).min(PIECE_BYTES.into()) as usize];
             match opened.and_then(|opened| files.read((file, opened.as_ref()), offset, bytes).map(|()| opened)) {
                 Ok(opened) => {
-                    found.push(((file, offset), hash_piece(size(file), offset, bytes)));
+                    *slot = hash_piece(size, offset, bytes);
                     open = Some((file, opened));
                 }
                 Err(ReadFault::OfFile(why)) => drop(lock(&unread).insert(file, why)),
                 Err(ReadFault::OfTransfer(error)) => return Err(error),
             }
         }
-        Ok(found)
+        Ok(())
     };
-    let work = || work().inspect_err(|_| next.store(pieces.len(), Ordering::Relaxed));
-    let mut found: Vec<((usize, u64), Hash)> = Vec::new();
-    for of_thread in parallel::on_threads(parallel::threads().min(pieces.len()), work) {
-        found.extend(of_thread?);
-    }
-    let mut unread = std::mem::take(&mut *lock(&unread));
-    found.retain(|((file, _), _)| !unread.contains_key(file));
-    sort::by_key(&mut found, |(place, _)| *place);
-    let mut found = found.into_iter().map(|(_, hash)| hash);
-    let of_file = |file: &usize| match unread.remove(file) {
-        Some(why) => Err(why),
-        None => Ok(hashes_of_pieces(size(*file), found.by_ref().take(count(*file) as usize).collect())),
-    };
-    Ok(which.iter().map(of_file).collect())
+    parallel::on_threads(threads, || work().map_err(|error| failure.get_or_init(|| error)));
+    failure.into_inner().map_or(Ok(()), Err)
 }
 
 #[cfg(test)]
 mod tests {
     use banyan_library::piece::FileHasher;
 
-    use super::{super::walk::Links, *};
+    use super::{
+        super::{ReadRequest, file_table::ListedFile, walk::Links},
+        *,
+    };
 
     #[test]
     fn threads_find_the_hashes_that_one_pass_does() {
@@ -199,12 +242,52 @@ mod tests {
             fastrand::Rng::with_seed(name as u64).fill(&mut bytes);
             fs::write(dir.path().join(name.to_string()), &bytes).expect("writes");
             hasher.update(&bytes);
-            expected.push(Ok(hasher.finish()));
+            expected.push(hasher.finish());
         }
         let listing =
             Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
         let files = Files::new(listing, None);
-        assert_eq!(SentHashes::default().of(&files, &|| true), Ok(expected));
-        assert_eq!(SentHashes::default().of(&files, &|| false), Err(LibraryError::Cancelled));
+        let hashed = SentHashes::default().of(&files, &|| true).expect("hashes");
+        assert!(hashed.unread.is_empty());
+        for (file, hashes) in expected.into_iter().enumerate() {
+            assert_eq!(hashed.of_file(file, hashes.size), hashes);
+        }
+        assert_eq!(SentHashes::default().of(&files, &|| false).err(), Some(LibraryError::Cancelled));
+    }
+
+    #[test]
+    fn only_files_that_have_changed_or_may_be_dirty_are_read_again() {
+        let (hashes, now_ns) = (SentHashes::default(), now_ns() as i64);
+        // The size and the age in seconds of each file. The command reads them all, as the low byte of their age.
+        let read = |files: &[(u64, i64)]| {
+            let mut listing = Listing::default();
+            for (index, (size, age_s)) in files.iter().enumerate() {
+                let (path, changed_ns) = (&index.to_string(), now_ns - age_s * 1_000_000_000);
+                let stamp = (*size, changed_ns, changed_ns, 0).into();
+                listing.files.push(ListedFile { path, in_package: path, stamp, mode: 0 }).expect("it is short");
+            }
+            let (command, mut requests) = tokio::sync::mpsc::channel(1);
+            std::thread::scope(|scope| {
+                let reader = scope.spawn(move || {
+                    let mut asked = BTreeSet::new();
+                    while let Some(ReadRequest { file, bytes, answer, .. }) = requests.blocking_recv() {
+                        answer.send(Ok(vec![files[file].1 as u8; bytes])).expect("it waits");
+                        asked.insert(file);
+                    }
+                    Vec::from_iter(asked)
+                });
+                let hashed = hashes.of(&Files::new(listing, Some(command)), &|| true).expect("hashes");
+                for (file, &(size, age_s)) in files.iter().enumerate() {
+                    let expected = blake3::hash(&vec![age_s as u8; size as usize]);
+                    assert_eq!(hashed.of_file(file, size).root, *expected.as_bytes());
+                }
+                reader.join().expect("it does not panic")
+            })
+        };
+        let large = u64::from(PIECE_BYTES) + 1;
+        assert_eq!(read(&[(5, 100), (large, 5), (5, 5), (6, 101), (large, -100)]), [0, 1, 2, 3, 4]);
+        assert_eq!(read(&[(5, 100), (large, 5), (5, 5), (6, 101), (large, -100)]), [2, 4]);
+        assert_eq!(read(&[(large, 99), (large, 5), (5, 102), (6, 101)]), [0, 2]);
+        assert_eq!(read(&[(large, 99), (large, 5), (5, 102), (6, 101)]), [0; 0]);
     }
 }

@@ -17,7 +17,7 @@ use banyan_system::platform::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{outward::Outward, walk::Links};
+use super::{file_table::FileTable, outward::Outward, walk::Links};
 use crate::fs_store::name_of;
 
 /// A file or folder, with all that it holds.
@@ -32,7 +32,7 @@ pub struct Listing {
     /// How the links were treated. Some saved orders do not say it: see `legacy`.
     #[serde(default)]
     pub(super) treatment: Option<Links>,
-    pub(crate) files: Vec<ListedFile>,
+    pub(super) files: FileTable,
     pub(crate) folders: Vec<ListedFolder>,
     /// The links, and the names that no package may have.
     pub(crate) links: LinkList,
@@ -56,17 +56,6 @@ pub struct Listing {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct ListedFile {
-    /// The path from the source, with escapes where it is not UTF-8; empty for the source itself.
-    pub(crate) path: String,
-    /// The path in the manifest.
-    pub(crate) in_package: String,
-    pub(super) stamp: Stamp,
-    /// The permission bits; 0 on systems without them.
-    pub(super) mode: u32,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ListedFolder {
     /// The path in the package; empty for the package's own folder.
     pub(crate) path: String,
@@ -85,7 +74,7 @@ pub(crate) struct Stamp {
     /// The last change of the content or the metadata, which no program can set back. 0 if it is unknown.
     pub(crate) changed_ns: i64,
     /// 0 if the disk has no stable inode numbers.
-    inode: u64,
+    pub(super) inode: u64,
 }
 
 /// A [`Stamp`] as it is encoded. The names of its fields would be a third of a listing.
@@ -128,6 +117,16 @@ impl Stamp {
         }
     }
 
+    /// A hash of this stamp and the `path` of its file.
+    pub(super) fn key(&self, path: &str) -> [u8; 16] {
+        let fields = [self.size, self.modified_ns.cast_unsigned(), self.changed_ns.cast_unsigned(), self.inode];
+        let hash = blake3::Hasher::new()
+            .update(fields.map(u64::to_le_bytes).as_flattened())
+            .update(path.as_bytes())
+            .finalize();
+        *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+
     /// Whether any change after `now_ns` gives the file another stamp. Disks whose times have fractions of a second count
     /// in 10 ms or less, the others in up to 2 s.
     pub(super) fn is_settled(&self, now_ns: i128) -> bool {
@@ -163,7 +162,7 @@ impl Listing {
     }
 
     /// The number of files and symbolic links. Further names of a file do not count.
-    pub(crate) const fn file_count(&self) -> u32 {
+    pub(crate) fn file_count(&self) -> u32 {
         (self.files.len() + self.link_times.len()) as u32
     }
 
@@ -181,8 +180,11 @@ impl Listing {
 
     /// The absolute path of the file with the index `file`.
     pub(super) fn path_of(&self, file: usize) -> PathBuf {
-        let parts = self.files.get(file).into_iter().flat_map(|file| file.path.split_terminator('/'));
-        parts.fold(self.source.clone(), |path, part| path.join(name_of(part)))
+        let below = self.files.get(file).map_or("", |file| file.path);
+        let mut path = PathBuf::with_capacity(self.source.as_os_str().len() + 1 + below.len());
+        path.push(&self.source);
+        path.extend(below.split_terminator('/').map(name_of));
+        path
     }
 
     /// Opens the file with the index `file`, if it still is as it was listed. Blocks.

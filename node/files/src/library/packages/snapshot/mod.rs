@@ -3,6 +3,8 @@
 //! Two generated files complete that package. The *version file* names the transfer and its sender. The *link list* has the
 //! links, and the names that a manifest cannot hold.
 
+mod file_table;
+mod generated;
 mod hash_cache;
 mod hashing;
 mod listing;
@@ -12,19 +14,18 @@ mod relisting;
 mod walk;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::BTreeMap,
     fs::File,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 
 use banyan_library::{
-    INLINE_LINK_LIST_BYTES_MAX, LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, TransferName, TransferOptions,
+    INLINE_LINK_LIST_BYTES_MAX, LINK_LIST_BYTES_MAX, LINKS_DIR, Sender, Terms, TransferName, TransferOptions,
     attributes::Attributes,
-    manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
+    manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest, check_size},
     path::PackagePath,
-    piece::FileHasher,
-    version_file::{Title, VERSION_FILE},
+    version_file::Title,
 };
 use banyan_system::lock;
 use bytes::Bytes;
@@ -33,7 +34,12 @@ use tokio::{
     time::sleep_until,
 };
 
-use self::{hashing::KeepGoing, walk::SPECIAL};
+use self::{
+    file_table::ListedFile,
+    generated::Generated,
+    hashing::{Hashed, KeepGoing},
+    walk::SPECIAL,
+};
 pub(crate) use self::{hashing::SentHashes, outward::hop_on_disk};
 pub use self::{
     listing::{Listing, Unread},
@@ -103,7 +109,7 @@ pub(crate) struct Snapshot {
     made: Vec<(&'static str, Bytes)>,
     files: Files,
     /// For each file of the manifest, its index in the listing. `None` for those in `made`, and for empty folders.
-    listed: Vec<Option<usize>>,
+    listed: Vec<Option<u32>>,
     /// The first failure to read a file, with its index in the listing. It ends the push of this snapshot.
     fault: OnceLock<(usize, ReadFault)>,
     /// The limit in bytes a second, and the time until which it is used up.
@@ -186,7 +192,6 @@ impl Snapshot {
         hashes: &SentHashes,
         keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
-        let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
         let listing = &files.listing;
         let mut transfer_name = TransferName {
             name: listing.name.clone(),
@@ -197,32 +202,21 @@ impl Snapshot {
         // Receivers read the name from the version file, which cannot hold every one. The options have the exact name.
         let title = Title::new(&listing.name, &transfer_name.sender.version())
             .and_then(|_| Title::read(version_file.as_bytes(), ""));
-        transfer_name.name = title.map_err(|error| bad(&error))?.name;
-        let mut entries = Vec::with_capacity(listing.files.len() + 2);
-        let mut unread = BTreeMap::new();
-        for (file, hashed) in listing.files.iter().zip(hashes.of(&files, keep_going)?) {
-            let path = PackagePath::new(&file.in_package).map_err(|error| bad(&error))?;
-            let mode = if file.mode & 0o100 == 0 { MODE_FILE } else { MODE_PROGRAM };
-            match hashed {
-                Ok(hashes) => entries.push(FileEntry::new(path, mode, hashes)),
-                Err(why) => drop(unread.insert(path, (&file.path, why))),
-            }
+        transfer_name.name = title.map_err(unfit)?.name;
+        let mut generated = Generated::new(listing, &version_file, &files.left_out);
+        let sent = listing.files.iter().enumerate().filter(|(index, _)| !files.left_out.contains_key(index));
+        let sizes = sent.map(|(_, file)| (file.in_package, file.stamp.size));
+        check_size(sizes.chain(generated.entries.iter().map(|file| (file.path.as_str(), file.size)))).map_err(unfit)?;
+        if generated.link_list.len() > LINK_LIST_BYTES_MAX {
+            return Err(unfit(format!("the list of its links takes more than {} MiB", LINK_LIST_BYTES_MAX >> 20)));
         }
-        let (links, skipped) = without_unread(listing, &unread);
-        let link_list = if links.0.is_empty() { Vec::new() } else { links.encode() };
-        let mut made = vec![(VERSION_FILE, Bytes::from(version_file))];
-        made.extend((!link_list.is_empty()).then(|| (LINK_LIST, link_list.clone().into())));
-        for (path, bytes) in &made {
-            let mut hasher = FileHasher::new();
-            hasher.update(bytes);
-            let path = PackagePath::new(path).map_err(|error| bad(&error))?;
-            entries.push(FileEntry::new(path, MODE_FILE, hasher.finish()));
+        let hashed = hashes.of(&files, keep_going)?;
+        if hashed.unread.len() > files.left_out.len() {
+            generated = Generated::new(listing, &version_file, &hashed.unread);
         }
-        entries.extend(empty_folders(listing, &entries));
-        let manifest = Manifest::new(entries).map_err(|error| bad(&error))?;
-        let index_of: HashMap<&str, usize> = listing.files.iter().map(|file| &*file.in_package).zip(0..).collect();
-        let listed: Vec<Option<usize>> =
-            manifest.files().iter().map(|file| index_of.get(file.path.as_str()).copied()).collect();
+        let Generated { entries, made, link_list, skipped } = generated;
+        let (manifest, listed) = manifest(listing, hashed, entries)?;
+        let has_links = !link_list.is_empty();
         let options = TransferOptions {
             name: listing.name.clone(),
             skipped: skipped.iter().map(|(path, _)| path.clone()).collect(),
@@ -230,7 +224,7 @@ impl Snapshot {
             outward_links: listing.outward_paths(),
             companions: listing.companions.clone(),
             link_list: if transfer_name.is_dry_run || link_list.len() <= INLINE_LINK_LIST_BYTES_MAX {
-                link_list
+                link_list.into()
             } else {
                 Vec::new()
             },
@@ -238,7 +232,7 @@ impl Snapshot {
         };
         Ok(Self {
             transfer_name,
-            attributes: attributes(listing, &manifest, &listed, (&settings, !links.0.is_empty())),
+            attributes: attributes(listing, &manifest, &listed, (&settings, has_links)),
             manifest: Arc::new(manifest),
             terms: settings.terms,
             options,
@@ -277,12 +271,17 @@ impl Snapshot {
     /// changed by now. Blocks.
     pub(crate) fn remainder(&self) -> (Files, SendSettings) {
         let mut files = self.files.clone();
-        let all = 0..files.listing.files.len();
-        let unread: Vec<Option<Unread>> = all.map(|file| files.listing.open(file).err()).collect();
+        let (mut sees_any, mut changed) = (false, Vec::new());
+        for file in 0..files.listing.files.len() {
+            match files.listing.open(file) {
+                Ok(_) => sees_any = true,
+                Err(Unread::Changed) => changed.push(file),
+                Err(Unread::Failed(_)) => {}
+            }
+        }
         // A service may see none of the files.
-        if unread.iter().any(Option::is_none) {
-            let changed = unread.iter().enumerate().filter(|(_, unread)| **unread == Some(Unread::Changed));
-            files.left_out.extend(changed.map(|(file, _)| (file, Unread::Changed)));
+        if sees_any {
+            files.left_out.extend(changed.into_iter().map(|file| (file, Unread::Changed)));
         }
         if let Some((file, ReadFault::OfFile(unread))) = self.fault.get() {
             files.left_out.insert(*file, unread.clone());
@@ -296,7 +295,7 @@ impl Snapshot {
 
     /// Opens the manifest's file with the index `file`. Blocks.
     pub(crate) fn open(self: &Arc<Self>, file: usize) -> Option<Opened> {
-        let Some(index) = *self.listed.get(file)? else {
+        let Some(index) = self.listed.get(file)?.map(|index| index as usize) else {
             let path = self.manifest.files().get(file)?.path.as_str();
             let (_, bytes) = self.made.iter().find(|(made, _)| *made == path)?;
             return Some(Opened::InMemory(bytes.clone()));
@@ -336,44 +335,51 @@ impl Snapshot {
     }
 }
 
-/// The links of `listing` without the names of the `unread` files, which are given by their paths in the manifest. Also
-/// returns all that is skipped, sorted.
-fn without_unread(
-    listing: &Listing,
-    unread: &BTreeMap<PackagePath, (&String, Unread)>,
-) -> (LinkList, Vec<(String, String)>) {
-    let mut skipped: BTreeMap<String, String> = listing.skipped.iter().cloned().collect();
-    skipped.extend(unread.values().map(|(path, why)| ((*path).clone(), why.to_string())));
-    let mut links = LinkList::default();
-    for (path, link) in &listing.links.0 {
-        if let Link::Hard(file) = link
-            && let Some((_, why)) = unread.get(file)
-        {
-            let from_source = path.strip_prefix(&listing.place).unwrap_or(path).trim_start_matches('/');
-            skipped.insert(from_source.to_owned(), why.to_string());
-        } else {
-            links.0.push((path.clone(), link.clone()));
-        }
-    }
-    (links, skipped.into_iter().collect())
+/// The error for a source that makes no valid package.
+fn unfit(reason: impl std::fmt::Display) -> LibraryError {
+    LibraryError::BadSource(format!("it cannot be sent: {reason}"))
 }
 
-/// The entries that stand for the folders of `listing` in which the manifest has none of `files`, and no folder.
-fn empty_folders(listing: &Listing, files: &[FileEntry]) -> Vec<FileEntry> {
-    let folders = || listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| folder.path.as_str());
-    let paths = files.iter().map(|file| file.path.as_str()).chain(folders());
-    let filled: BTreeSet<&str> = paths.filter_map(|path| Some(path.rsplit_once('/')?.0)).collect();
-    folders().filter(|folder| !filled.contains(folder)).filter_map(FileEntry::empty_folder).collect()
+/// The manifest of the files of `listing` that were read, and of the sorted `generated` ones. Also returns the index in
+/// the listing of each of its files.
+fn manifest(
+    listing: &Listing,
+    hashed: Hashed,
+    generated: Vec<FileEntry>,
+) -> Result<(Manifest, Vec<Option<u32>>), LibraryError> {
+    let file = |index: u32| listing.files.at(index as usize);
+    let read = (0..listing.files.len()).filter(|index| !hashed.unread.contains_key(index));
+    let mut order: Vec<u32> = read.map(|index| index as u32).collect();
+    // The walk has nearly sorted them, of which the stable sort makes use.
+    order.sort_by_key(|index| file(*index).in_package);
+    let count = order.len() + generated.len();
+    let (mut entries, mut listed) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut generated = generated.into_iter().peekable();
+    for index in order {
+        let ListedFile { in_package, stamp, mode, .. } = file(index);
+        while let Some(entry) = generated.next_if(|entry| entry.path.as_str() < in_package) {
+            entries.push(entry);
+            listed.push(None);
+        }
+        let mode = if mode & 0o100 == 0 { MODE_FILE } else { MODE_PROGRAM };
+        let path = PackagePath::new(in_package).map_err(unfit)?;
+        entries.push(FileEntry::new(path, mode, hashed.of_file(index as usize, stamp.size)));
+        listed.push(Some(index));
+    }
+    drop(hashed);
+    entries.extend(generated);
+    listed.resize(count, None);
+    Ok((Manifest::new(entries).map_err(unfit)?, listed))
 }
 
 /// The dates and modes of what is listed. `listed` has the index in the listing of each file of `manifest`.
 fn attributes(
     listing: &Listing,
     manifest: &Manifest,
-    listed: &[Option<usize>],
+    listed: &[Option<u32>],
     (SendSettings { is_for_all, terms, .. }, has_links): (&SendSettings, bool),
 ) -> Attributes {
-    let files = || listed.iter().map(|index| index.and_then(|index| listing.files.get(index)));
+    let files = || listed.iter().map(|index| index.map(|index| listing.files.at(index as usize)));
     let plain =
         listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| (folder.path.clone(), folder.mode));
     // Files under substitute names may come from private folders.
@@ -403,6 +409,67 @@ mod tests {
 
     use super::*;
 
+    fn pack(listing: &Listing, command: Option<mpsc::Sender<ReadRequest>>) -> Result<Snapshot, LibraryError> {
+        let settings = SendSettings {
+            sender: Sender::of_peer(PeerId::from_key_bytes([1; 32])),
+            is_dry_run: false,
+            is_for_all: true,
+            rate: None,
+            terms: Terms { removal: Default::default(), source: 0, serial: 0 },
+            options: TransferOptions::default(),
+        };
+        Snapshot::pack(Files::new(listing.clone(), command), settings, &SentHashes::default(), &|| true)
+    }
+
+    #[test]
+    #[cfg(target_pointer_width = "64")]
+    fn sixteen_million_files_with_64_tib_fit_into_a_package() {
+        let (path, count) = ("x".repeat(255), 1 << 24);
+        let files = std::iter::repeat_n((path.as_str(), (64 << 40) / count as u64), count);
+        assert!(check_size(files).is_ok() && 2 * count < banyan_library::manifest::FILES_MAX);
+    }
+
+    #[test]
+    fn a_source_beyond_the_limits_is_refused_before_a_file_is_read() {
+        let mut listing = Listing { name: "work".to_owned(), ..Listing::default() };
+        for (path, size) in [("a", 1), ("b", 1 << 50)] {
+            let file = ListedFile { path, in_package: path, stamp: (size, 0, 0, 0).into(), mode: 0 };
+            listing.files.push(file).expect("it is short");
+        }
+        // Neither file exists, so an attempt to read one would give another error.
+        assert_eq!(pack(&listing, None).err(), Some(unfit(banyan_library::manifest::ManifestError::Large)));
+    }
+
+    #[test]
+    fn each_file_of_the_manifest_is_read_from_its_own_path() {
+        let dir = tempfile::tempdir().expect("a folder");
+        // The walk visits `a/x` before `a-b`, and the manifest has them the other way round.
+        let paths = ["a/x", "a-b", "gone/x", "z"];
+        for folder in ["a", "empty", "gone", "zz"] {
+            fs::create_dir(dir.path().join(folder)).expect("makes");
+        }
+        for path in paths {
+            fs::write(dir.path().join(path), path).expect("writes");
+        }
+        let listing =
+            Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
+        fs::remove_file(dir.path().join("gone/x")).expect("removes");
+        let snapshot = Arc::new(pack(&listing, None).expect("packs"));
+        assert_eq!(snapshot.skipped, [("gone/x".to_owned(), Unread::Changed.to_string())]);
+        let source = |index: &Option<u32>| index.map_or("", |index| listing.files.at(index as usize).path);
+        let found: Vec<_> = snapshot
+            .manifest
+            .files()
+            .iter()
+            .map(|file| file.path.as_str())
+            .zip(snapshot.listed.iter().map(source))
+            .collect();
+        let (empty, gone, last) = ("empty/.banyan-folder", "gone/.banyan-folder", "zz/.banyan-folder");
+        let expected =
+            [("a-b", "a-b"), ("a/x", "a/x"), (empty, ""), (gone, ""), ("version.ini", ""), ("z", "z"), (last, "")];
+        assert_eq!(found, expected);
+    }
+
     #[test]
     fn files_that_the_node_cannot_open_are_read_by_the_command() {
         let dir = tempfile::tempdir().expect("a folder");
@@ -410,19 +477,6 @@ mod tests {
         let listing =
             Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
         let hidden = Listing { source: dir.path().join("elsewhere"), ..listing.clone() };
-        let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
-        let pack = |listing: &Listing, command| {
-            let terms = Terms { removal: Default::default(), source: 0, serial: 0 };
-            let settings = SendSettings {
-                sender: sender.clone(),
-                is_dry_run: false,
-                is_for_all: true,
-                rate: None,
-                terms,
-                options: TransferOptions::default(),
-            };
-            Snapshot::pack(Files::new(listing.clone(), command), settings, &SentHashes::default(), &|| true)
-        };
         let id = pack(&listing, None).expect("packs").manifest.id();
         assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));
 

@@ -25,7 +25,14 @@ impl Listing {
 
     /// Whether the node sees the files that the command has just listed. As a service it may see none, or others. Blocks.
     pub(crate) fn is_visible(&self) -> bool {
-        let unread: Vec<Option<Unread>> = (0..self.files.len()).map(|file| self.open(file).err()).collect();
-        unread.iter().any(Option::is_none) && !unread.iter().any(|unread| matches!(unread, Some(Unread::Failed(_))))
+        let mut sees_any = false;
+        for file in 0..self.files.len() {
+            match self.open(file) {
+                Ok(_) => sees_any = true,
+                Err(Unread::Changed) => {}
+                Err(Unread::Failed(_)) => return false,
+            }
+        }
+        sees_any
     }
 }

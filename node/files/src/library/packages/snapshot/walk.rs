@@ -5,8 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    fs::{self, Metadata},
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -22,15 +21,16 @@ use banyan_library::{
     substitute,
 };
 use banyan_system::{
-    platform::files::{canonical, identity, mapped_for_writing},
+    platform::files::{canonical, mapped_for_writing},
     text::some_of,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    listing::{ListedFile, ListedFolder, Listing, Stamp},
+    file_table::ListedFile,
+    listing::{ListedFolder, Listing},
     outward::{Outward, is_outward, stays_inside},
-    read_ahead::{Entries, ReadAhead},
+    read_ahead::{Entries, Kind, ReadAhead, Stat},
 };
 use crate::{
     fs_store::{keeps_inodes, text_of},
@@ -88,8 +88,8 @@ struct Walk<'a> {
     within: Vec<PathBuf>,
     /// The depth of the innermost enclosing folder that is the copy of a link's target; 0 if there is none.
     floor: usize,
-    /// The path in the manifest of each file that may have several names, by its device and inode.
-    shared: BTreeMap<(u64, u64), PackagePath>,
+    /// The index in the listing of each file that may have several names, by its device and inode.
+    shared: BTreeMap<(u64, u64), usize>,
     problems: Vec<String>,
 }
 
@@ -120,9 +120,8 @@ impl Listing {
             shared: BTreeMap::new(),
             problems: Vec::new(),
         };
-        let is_plain =
-            walk.listing.place.is_empty() || walk.is_plain("", &walk.listing.name.clone(), &mut BTreeMap::new());
-        walk.visit(String::new(), &source, source.metadata(), is_plain);
+        let is_plain = walk.listing.place.is_empty() || walk.is_plain("", &walk.listing.name.clone(), None);
+        walk.visit(String::new(), &source, source.metadata().map(Stat::from), is_plain);
         if walk.problems.is_empty() { Ok(walk.listing) } else { Err(some_of(&walk.problems, PROBLEMS_NAMED_MAX, "; ")) }
     }
 }
@@ -142,22 +141,24 @@ impl Walk<'_> {
     }
 
     /// Whether the walk has seen as many entries as a package may have.
-    const fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         let Listing { files, folders, links, skipped, .. } = &self.listing;
         files.len() + folders.len() + links.0.len() + skipped.len() + self.problems.len() > FILES_MAX
     }
 
-    /// Whether a package may have the `name` of the entry at `path`, beside the earlier names of its folder in `folded`.
-    fn is_plain(&mut self, path: &str, name: &str, folded: &mut BTreeMap<String, String>) -> bool {
-        let fault = match (PackagePath::new(name), folded.entry(fold(name))) {
+    /// Whether a package may have the `name` of the entry at `path`. If the name may collide, `folded` has the earlier
+    /// ones of its folder that may too.
+    fn is_plain(&mut self, path: &str, name: &str, folded: Option<&mut BTreeMap<String, String>>) -> bool {
+        let fault = match (PackagePath::new(name), folded.map(|folded| folded.entry(fold(name)))) {
             (Err(error), _) => format!("its path {}", error.rule),
-            (Ok(_), Entry::Occupied(other)) => {
+            (Ok(_), Some(Entry::Occupied(other))) => {
                 format!("its name differs from {} only in case or in how accents are written", other.get())
             }
-            (Ok(_), Entry::Vacant(free)) => {
+            (Ok(_), Some(Entry::Vacant(free))) => {
                 free.insert(name.to_owned());
                 return true;
             }
+            (Ok(_), None) => return true,
         };
         if !self.links.keeps_any() {
             self.problem(path, fault);
@@ -166,19 +167,19 @@ impl Walk<'_> {
     }
 
     /// Lists the entry at `place`, whose path from the source is `path`. `is_plain` says whether a package may have it.
-    fn visit(&mut self, path: String, place: &Path, metadata: io::Result<Metadata>, is_plain: bool) {
-        let metadata = match metadata {
-            Ok(metadata) => metadata,
+    fn visit(&mut self, path: String, place: &Path, stat: io::Result<Stat>, is_plain: bool) {
+        let stat = match stat {
+            Ok(stat) => stat,
             Err(error) => return self.skip(&path, error),
         };
         let own = if path.is_empty() { self.listing.place.clone() } else { path_of(&self.listing.place, &path) };
         if own.len() > PATH_BYTES_MAX {
             self.problem(&path, format!("its path is longer than {PATH_BYTES_MAX} bytes"));
-        } else if metadata.is_file() {
-            self.file(path, own, &metadata, is_plain);
-        } else if metadata.is_dir() {
-            self.folder(&path, own, (place, &metadata), is_plain);
-        } else if !metadata.is_symlink() {
+        } else if stat.kind == Kind::File {
+            self.file(&path, own, stat, is_plain);
+        } else if stat.kind == Kind::Folder {
+            self.folder(&path, own, (place, stat), is_plain);
+        } else if stat.kind == Kind::Special {
             self.skip(&path, SPECIAL);
         } else if !self.is_copied(&path, place) {
             match fs::read_link(place).map(|text| text_of(text.as_os_str())) {
@@ -189,7 +190,7 @@ impl Walk<'_> {
                     if leads_out(&path, &text) {
                         self.listing.stray_links.push(path);
                     }
-                    self.listing.link_times.push((own.clone(), Stamp::of(&metadata, identity(&metadata)).modified_ns));
+                    self.listing.link_times.push((own.clone(), stat.stamp.modified_ns));
                     self.listing.links.0.push((own, Link::Symbolic(text)));
                 }
                 Ok(None) => self.problem(&path, "a link whose text is not UTF-8"),
@@ -200,7 +201,7 @@ impl Walk<'_> {
                 Ok(target) if self.links != Links::Copied || target.starts_with(&self.listing.source) => {
                     self.listing.copied_links.push(path.clone());
                     let floor = std::mem::replace(&mut self.floor, path.split('/').count());
-                    self.visit(path, &target, target.symlink_metadata(), is_plain);
+                    self.visit(path, &target, target.symlink_metadata().map(Stat::from), is_plain);
                     self.floor = floor;
                 }
                 Ok(_) => self.problem(&path, "a link that leads out of the folder"),
@@ -222,48 +223,45 @@ impl Walk<'_> {
     }
 
     /// Lists a file, whose path in the package is `own`.
-    fn file(&mut self, path: String, own: String, metadata: &Metadata, is_plain: bool) {
-        let mut identity = identity(metadata);
-        if self.mapped.contains(&identity.inode) {
+    fn file(&mut self, path: &str, own: String, stat: Stat, is_plain: bool) {
+        let mut stamp = stat.stamp;
+        if self.mapped.contains(&stamp.inode) {
             // Invalidate the stamp, so that a hash that is made now is never reused for later content.
-            identity.changed_ns = now_ns() as i64;
+            stamp.changed_ns = now_ns() as i64;
         }
         if !self.keeps_inodes {
-            identity.inode = 0;
+            stamp.inode = 0;
         }
         let may_have_names = match self.links {
-            Links::Kept => identity.names > 1,
+            Links::Kept => stat.has_several_names,
             Links::Followed | Links::KeptInside => cfg!(unix),
             Links::Copied | Links::Duplicated => false,
         };
-        let is_shared = may_have_names && identity.inode != 0;
-        let key = (identity.device, identity.inode);
-        if let Some(first) = self.shared.get(&key).filter(|_| is_shared) {
-            self.listing.links.0.push((own, Link::Hard(first.clone())));
+        let is_shared = may_have_names && stamp.inode != 0;
+        let key = (stat.device, stamp.inode);
+        if is_shared && let Some(first) = self.shared.get(&key) {
+            let first = PackagePath::new(self.listing.files.at(*first).in_package).expect("it was checked");
+            self.listing.links.0.push((own, Link::Hard(first)));
             return;
         }
-        let in_package = match PackagePath::new(&if is_plain { own.clone() } else { substitute(&own) }) {
+        let checked = if is_plain { PackagePath::new(&own) } else { PackagePath::new(&substitute(&own)) };
+        let in_package = match checked {
             Ok(in_package) => in_package,
-            Err(error) => return self.problem(&path, error),
+            Err(error) => return self.problem(path, error),
         };
         if !is_plain {
             self.listing.links.0.push((own, Link::Hard(in_package.clone())));
         }
-        let stamp = Stamp::of(metadata, identity);
-        self.listing.hole_bytes = self.listing.hole_bytes.saturating_add(identity.hole_bytes);
-        self.listing.files.push(ListedFile {
-            path,
-            in_package: in_package.to_string(),
-            stamp,
-            mode: sent_mode(identity.mode),
-        });
         if is_shared {
-            self.shared.insert(key, in_package);
+            self.shared.insert(key, self.listing.files.len());
         }
+        self.listing.hole_bytes = self.listing.hole_bytes.saturating_add(stat.hole_bytes);
+        let file = ListedFile { path, in_package: in_package.as_str(), stamp, mode: sent_mode(stat.mode) };
+        self.listing.files.push(file).expect("the length of the path was checked");
     }
 
     /// Lists a folder, whose path in the package is `own`.
-    fn folder(&mut self, path: &str, own: String, (place, metadata): (&Path, &Metadata), is_plain: bool) {
+    fn folder(&mut self, path: &str, own: String, (place, stat): (&Path, Stat), is_plain: bool) {
         if self.within.iter().any(|above| above == place) {
             return self.problem(path, "a link to a folder that it is in");
         }
@@ -280,33 +278,31 @@ impl Walk<'_> {
         self.within.push(place.to_owned());
         self.entries(path, (place, entries), is_plain);
         self.within.pop();
-        let identity = identity(metadata);
-        let (mode, modified_ns) = (sent_mode(identity.mode), Stamp::of(metadata, identity).modified_ns);
+        let (mode, modified_ns) = (sent_mode(stat.mode), stat.stamp.modified_ns);
         self.listing.folders.push(ListedFolder { path: own, mode, modified_ns, is_plain });
     }
 
     /// Lists the `entries` of the folder at `place`.
     fn entries(&mut self, path: &str, (place, entries): (&Path, Entries), is_plain: bool) {
         let mut folded = BTreeMap::new();
-        for (name, metadata) in entries {
+        for entry in entries {
             if self.is_full() {
                 self.problem(path, format!("more than {FILES_MAX} files and folders"));
                 return;
             }
-            let text = text_of(&name).filter(|_| self.links.keeps_any() || name.to_str().is_some());
+            let name = &*entry.name;
+            let text = text_of(name).filter(|_| self.links.keeps_any() || name.to_str().is_some());
             let below = path_of(path, text.as_deref().unwrap_or(&name.to_string_lossy()));
-            let place = place.join(&name);
-            let is_folder = match &metadata {
-                Ok(found) if found.is_symlink() && self.is_copied(&below, &place) => place.is_dir(),
-                found => found.as_ref().is_ok_and(Metadata::is_dir),
-            };
+            let place = place.join(name);
+            let is_copied = entry.is(Kind::Link) && self.is_copied(&below, &place);
+            let is_folder = if is_copied { place.is_dir() } else { entry.is(Kind::Folder) };
             if self.excludes.matches(&below, is_folder) {
                 continue;
             }
             match text {
                 Some(text) => {
-                    let is_plain = self.is_plain(&below, &text, &mut folded) && is_plain;
-                    self.visit(below, &place, metadata, is_plain);
+                    let is_plain = self.is_plain(&below, &text, entry.may_collide.then_some(&mut folded)) && is_plain;
+                    self.visit(below, &place, entry.stat, is_plain);
                 }
                 None => self.problem(&below, "its name is not UTF-8"),
             }
