@@ -15,9 +15,11 @@ const LEVELS: [i32; 4] = [1, 3, 6, 9];
 const WINDOW: Duration = Duration::from_millis(100);
 /// The level rises while the threads are busy for less than the first share of the time, and falls above the second.
 const BUSY_SHARES: (f64, f64) = (1.0 / 12.0, 1.0 / 3.0);
-/// A link is slow if one thread would be busy for less than this share of the time to compress as many bytes as it carries.
+/// A link is slow if one undisturbed thread would be busy for less than this share of the time to compress as many bytes as it carries.
 /// A trial without compression would waste such a link, and could gain next to nothing.
 const SLOW_LINK_SHARE: f64 = 1.0 / 16.0;
+/// A link must seem fast for this many pieces. Buffers on the path swallow a few at any rate.
+const FAST_LINK_PIECES: u32 = 12;
 /// On a fast link, compression must raise the rate by this factor.
 const GAIN_MIN: f64 = 1.1;
 /// The first and the longest pause between two trials. It doubles.
@@ -61,11 +63,14 @@ pub struct Adapter {
 #[derive(Debug)]
 struct Window {
     begun: Instant,
+    pieces: u32,
     plain_bytes: u64,
     wire_bytes: u64,
     /// The plain bytes of the pieces that a higher level would shrink further.
     zstd_bytes: u64,
     time: Duration,
+    /// The least time that a piece has taken, in seconds for each plain byte.
+    best_time: f64,
 }
 
 impl Level {
@@ -83,7 +88,13 @@ impl Level {
 
 impl Window {
     const fn new(begun: Instant) -> Self {
-        Self { begun, plain_bytes: 0, wire_bytes: 0, zstd_bytes: 0, time: Duration::ZERO }
+        let (time, best_time) = (Duration::ZERO, f64::INFINITY);
+        Self { begun, pieces: 0, plain_bytes: 0, wire_bytes: 0, zstd_bytes: 0, time, best_time }
+    }
+
+    /// Whether the link is fast, if these pieces were compressed at the fastest level.
+    fn is_link_fast(&self, now: Instant) -> bool {
+        self.best_time * self.wire_bytes as f64 > SLOW_LINK_SHARE * (now - self.begun).as_secs_f64()
     }
 }
 
@@ -126,7 +137,10 @@ impl Adapter {
         window.wire_bytes += cost.wire_bytes;
         window.zstd_bytes += if cost.encoding == Encoding::Zstd { cost.plain_bytes } else { 0 };
         window.time += cost.time;
-        if now >= window.begun + WINDOW {
+        window.best_time = window.best_time.min(cost.time.as_secs_f64() / cost.plain_bytes as f64);
+        window.pieces += 1;
+        let is_in_doubt = self.level == Level::FASTEST && window.is_link_fast(now) && window.pieces < FAST_LINK_PIECES;
+        if now >= window.begun + WINDOW && !is_in_doubt {
             let window = std::mem::replace(window, Window::new(now));
             self.level = self.next_level(now, &window);
         }
@@ -141,8 +155,7 @@ impl Adapter {
             return if is_trial_due || self.pays() { Level::FASTEST } else { Level::OFF };
         }
         self.rate_on = plain / seconds;
-        let is_link_slow = self.busy_threads * window.wire_bytes as f64 / plain < SLOW_LINK_SHARE;
-        if self.level == Level::FASTEST && !is_link_slow && (is_trial_due || !self.pays()) {
+        if self.level == Level::FASTEST && window.is_link_fast(now) && (is_trial_due || !self.pays()) {
             self.next_trial = Some(now + self.trial_pause);
             self.trial_pause = (2 * self.trial_pause).min(TRIAL_PAUSES.1);
             return Level::OFF;
@@ -218,6 +231,18 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn neither_a_burst_nor_a_busy_machine_turns_compression_off_on_a_slow_link() {
+        let (mut adapter, mut now) = (Adapter::new(2), Instant::now());
+        let path = Path { link: 4.0, threads: 2, ratio: 0.3, receiver: (1e9, 1e9) };
+        for number in 0..500 {
+            let (cost, seconds) = path.piece(adapter.level());
+            now += Duration::from_secs_f64(if number < 8 { seconds / 5.0 } else { seconds });
+            adapter.on_sent(now, Cost { time: cost.time * if number % 4 == 0 { 2 } else { 20 }, ..cost });
+            assert_ne!(adapter.level(), Level::OFF, "{number}");
         }
     }
 

@@ -63,7 +63,9 @@ impl Offers {
             let is_alone = self.offered().nth(1).is_none();
             let unforwarded_bytes = self.unforwarded_bytes(peer);
             let is_backed_up = unforwarded_bytes > 2 * ahead_bytes;
-            if is_alone || (spent < turn.length && !is_backed_up) {
+            // A change of turns stalls the ring for a moment, which the last seconds of a push cannot make up for.
+            let is_ending = || self.unoffered_bytes() as f64 <= turn.rate(now) * FIRST_TURN.as_secs_f64();
+            if is_alone || (!is_backed_up && (spent < turn.length || is_ending())) {
                 // Half, so that the next offer arrives before the peer has fetched this one.
                 return (peer.open_bytes < ahead_bytes).then_some((turn.peer, ahead_bytes / 2));
             }
@@ -80,6 +82,11 @@ impl Offers {
         let rate_before = self.turn.map_or(0.0, |turn| turn.rate(now));
         self.turn = Some(Turn { peer, begun: now, length, fetched_bytes: 0, rate_before });
         (self.peers[&peer].open_bytes < PEER_AHEAD_BYTES_MIN).then_some((peer, PEER_AHEAD_BYTES_MIN / 2))
+    }
+
+    /// The size of the pieces that no target has or was offered.
+    fn unoffered_bytes(&self) -> u64 {
+        self.sizes.iter().zip(&self.copies).filter(|(_, copies)| **copies == 0).map(|(size, _)| u64::from(*size)).sum()
     }
 
     /// The bytes that `peer` has fetched and has not passed on. They pile up if its uplink is slow.
