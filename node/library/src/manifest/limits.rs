@@ -78,7 +78,7 @@ mod tests {
         fn names_and_sizes_give_the_exact_size(files in prop::collection::vec((1..250_usize, 0..34, 0..2_u64), 0..30)) {
             let files: Vec<(String, u64)> = (0..)
                 .zip(files)
-                .map(|(index, (length, bits, less))| (format!("{index:0length$}/{index}"), (1 << bits) - less))
+                .map(|(index, (length, bits, less))| (format!("{index:0length$}/{index}"), (1_u64 << bits) - less))
                 .collect();
             let entry = |(path, size): &(String, u64)| {
                 let hashes = hashes_of_pieces(*size, vec![[0; 32]; piece::count(*size) as usize]);
