@@ -15,6 +15,7 @@ use super::{
     options::TransferOptions,
     path::PackagePath,
     scan,
+    shared::SharedList,
     store::{Kind, Store, StoreError, parent, path_of},
     transaction::modified_ns,
 };
@@ -26,15 +27,15 @@ pub const NO_RIGHTS: u32 = 0o10000;
 /// Room for the fields that a receiver adds before it saves attributes, in bytes.
 const RECEIVER_BYTES_MAX: usize = 128;
 
-/// The attributes of a package's files and folders.
+/// The attributes of a package's files and folders. A clone shares the lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// The modification time of each file of the manifest, in nanoseconds since 1970.
-    pub(crate) modified_ns: Vec<Option<i64>>,
+    /// The modification time of each file of the manifest.
+    pub(crate) modified_ns: SharedList<Time>,
     /// The files that are not world-readable, each as (index in the manifest, mode).
-    pub(crate) private_files: Vec<(u32, u32)>,
+    pub(crate) private_files: SharedList<(u32, u32)>,
     /// The folders that are not world-readable, each as (path, mode).
-    pub(crate) private_folders: Vec<(PackagePath, u32)>,
+    pub(crate) private_folders: SharedList<(PackagePath, u32)>,
     /// The mode of the package's own folder, if that is not world-readable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) top_mode: Option<u32>,
@@ -48,11 +49,11 @@ pub struct Attributes {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
     /// For a transfer from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
-    pub(crate) exact_files: Vec<u8>,
+    #[serde(default, skip_serializing_if = "SharedList::is_empty", with = "serde_bytes")]
+    pub(crate) exact_files: SharedList<u8>,
     /// For a transfer from Unix: its folders and symbolic links, each as (path, mode, modification time).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) exact_entries: Vec<(String, u32, i64)>,
+    #[serde(default, skip_serializing_if = "SharedList::is_empty")]
+    pub(crate) exact_entries: SharedList<(String, u32, i64)>,
     /// The terms of a transfer. Some stored transfers have none: see `transaction::legacy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terms: Option<Terms>,
@@ -72,6 +73,23 @@ pub struct Attributes {
     /// Set by the receiver of a transfer, in its receipt: what the transfer has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changes: Option<Changes>,
+}
+
+/// An optional time in nanoseconds since 1970, in half the space of an `Option`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Option<i64>", into = "Option<i64>")]
+pub(crate) struct Time(i64);
+
+impl From<Option<i64>> for Time {
+    fn from(time: Option<i64>) -> Self {
+        Self(time.unwrap_or(i64::MIN))
+    }
+}
+
+impl From<Time> for Option<i64> {
+    fn from(Time(time): Time) -> Self {
+        (time != i64::MIN).then_some(time)
+    }
 }
 
 /// Whether permission bits keep the group or others from reading.
@@ -99,34 +117,23 @@ impl Attributes {
     /// # Errors
     /// The disk fails.
     pub fn read<S: Store>(store: &S, dir: &str, manifest: &Manifest) -> Result<Self, StoreError> {
-        let mut attributes = Self { top_mode: store.mode(dir)?.filter(|mode| is_private(*mode)), ..Self::default() };
         let place = |path: &PackagePath| {
             let plain = path_of(dir, path.as_str());
             let is_plain = store.metadata(&plain).is_ok_and(|found| found.is_some_and(|it| it.kind != Kind::Other));
             // If the plain path fails, it goes through a link or is spelt differently on the disk.
             if is_plain { Some(plain) } else { scan::place(store, dir, path).ok() }
         };
-        for (index, file) in (0..).zip(manifest.files()) {
-            let Some(place) = place(&file.path) else {
-                attributes.modified_ns.push(None);
-                continue;
-            };
-            attributes.modified_ns.push(store.metadata(&place)?.as_ref().map(modified_ns));
-            attributes
-                .private_files
-                .extend(store.mode(&place)?.filter(|mode| is_private(*mode)).map(|mode| (index, mode)));
+        let (mut files, mut folders) = (Vec::new(), vec![(String::new(), store.mode(dir)?.unwrap_or(0))]);
+        for file in manifest.files() {
+            let seen = place(&file.path).map(|place| store.status(&place)).transpose()?.flatten();
+            files.push(seen.map(|seen| (modified_ns(&seen.found), seen.mode.unwrap_or(0))));
         }
         for folder in folders_of(manifest.files().iter().map(|file| file.path.as_str())) {
-            let Some((path, place)) =
-                PackagePath::new(folder).ok().and_then(|path| Some((path.clone(), place(&path)?)))
-            else {
-                continue;
-            };
-            attributes
-                .private_folders
-                .extend(store.mode(&place)?.filter(|mode| is_private(*mode)).map(|mode| (path, mode)));
+            if let Some(place) = PackagePath::new(folder).ok().and_then(|path| place(&path)) {
+                folders.push((folder.to_owned(), store.mode(&place)?.unwrap_or(0)));
+            }
         }
-        Ok(attributes)
+        Ok(Self::of_transfer(files.into_iter(), folders.into_iter(), false))
     }
 
     /// The attributes of a transfer. `files` has the modification time and the mode of each file of its manifest, if it
@@ -137,18 +144,26 @@ impl Attributes {
         folders: impl Iterator<Item = (String, u32)>,
         for_all: bool,
     ) -> Self {
-        let mut attributes = Self { for_all, ..Self::default() };
+        let (mut times, mut private_files) = (Vec::new(), Vec::new());
         for (index, file) in (0..).zip(files) {
-            attributes.modified_ns.push(file.map(|(modified_ns, _)| modified_ns));
-            attributes.private_files.extend(file.filter(|(_, mode)| is_private(*mode)).map(|(_, mode)| (index, mode)));
+            times.push(file.map(|(modified_ns, _)| modified_ns).into());
+            private_files.extend(file.filter(|(_, mode)| is_private(*mode)).map(|(_, mode)| (index, mode)));
         }
+        let (mut top_mode, mut private_folders) = (None, Vec::new());
         for (path, mode) in folders.filter(|(_, mode)| is_private(*mode)) {
             if path.is_empty() {
-                attributes.top_mode = Some(mode);
+                top_mode = Some(mode);
             }
-            attributes.private_folders.extend(PackagePath::new(&path).ok().map(|path| (path, mode)));
+            private_folders.extend(PackagePath::new(&path).ok().map(|path| (path, mode)));
         }
-        attributes
+        Self {
+            modified_ns: times.into(),
+            private_files: private_files.into(),
+            private_folders: private_folders.into(),
+            top_mode,
+            for_all,
+            ..Self::default()
+        }
     }
 
     /// Adds the exact `modes` of the files of `manifest`, and the paths, modes and times of `entries`, which are folders
@@ -160,18 +175,21 @@ impl Attributes {
         modes: impl Iterator<Item = u32>,
         entries: Vec<(String, u32, i64)>,
     ) -> Self {
-        let exact_files = modes.flat_map(|mode| ((mode & (MODE_BITS | NO_RIGHTS)) as u16).to_be_bytes()).collect();
-        let exact = Self { exact_files, exact_entries: entries, ..self.clone() };
+        let exact_files: Vec<u8> =
+            modes.flat_map(|mode| ((mode & (MODE_BITS | NO_RIGHTS)) as u16).to_be_bytes()).collect();
+        let exact = Self { exact_files: exact_files.into(), exact_entries: entries.into(), ..self.clone() };
         if exact.encode().len() <= Self::exact_bytes_max(manifest).min(MANIFEST_BYTES_MAX) { exact } else { self }
     }
 
-    /// The exact mode of each file of the manifest, as far as they are known.
-    pub(crate) fn exact_modes(&self) -> impl Iterator<Item = Option<u32>> {
-        self.exact_files
-            .as_chunks()
-            .0
-            .iter()
-            .map(|mode| Some(u32::from(u16::from_be_bytes(*mode))).filter(|mode| *mode != 0))
+    /// The modification time of the manifest's file with the index `file`, in nanoseconds since 1970.
+    pub(crate) fn modified_ns(&self, file: usize) -> Option<i64> {
+        (*self.modified_ns.get(file)?).into()
+    }
+
+    /// The exact mode of the manifest's file with the index `file`, if that is known.
+    pub(crate) fn exact_mode(&self, file: usize) -> Option<u32> {
+        let mode = u16::from_be_bytes(*self.exact_files.as_chunks().0.get(file)?);
+        (mode != 0).then_some(mode.into())
     }
 
     /// Adds the sender's terms, and sets `has_options`.
@@ -298,10 +316,10 @@ mod tests {
 
     #[test]
     fn attributes_of_other_files_than_the_packages_are_refused() {
-        let folder = |path: &str| vec![(path.parse().expect("valid"), 0o700)];
+        let folder = |path: &str| vec![(path.parse().expect("valid"), 0o700)].into();
         let right = Attributes {
-            modified_ns: vec![Some(-1)],
-            private_files: vec![(0, 0o600)],
+            modified_ns: vec![Time(-1)].into(),
+            private_files: vec![(0, 0o600)].into(),
             private_folders: folder("a"),
             top_mode: Some(0o700),
             for_all: true,
@@ -309,9 +327,9 @@ mod tests {
         };
         assert_eq!(Attributes::decode(&right.encode(), &manifest()), Some(right.clone()));
         for wrong in [
-            Attributes { modified_ns: Vec::new(), ..right.clone() },
-            Attributes { private_files: vec![(1, 0o600)], ..right.clone() },
-            Attributes { private_files: vec![(0, 0o600); 100], ..right.clone() },
+            Attributes { modified_ns: Vec::new().into(), ..right.clone() },
+            Attributes { private_files: vec![(1, 0o600)].into(), ..right.clone() },
+            Attributes { private_files: vec![(0, 0o600); 100].into(), ..right.clone() },
             Attributes { private_folders: folder("local"), ..right },
         ] {
             assert_eq!(Attributes::decode(&wrong.encode(), &manifest()), None, "{wrong:?}");

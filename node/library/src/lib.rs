@@ -24,6 +24,7 @@ mod changes;
 pub mod compression;
 pub mod download;
 mod excludes;
+mod file_set;
 pub mod journal;
 mod link_list;
 mod link_paths;
@@ -37,6 +38,7 @@ mod repositories;
 mod rolling_checksum;
 pub mod scan;
 pub mod serve;
+mod shared;
 pub mod store;
 mod target;
 pub mod transaction;
@@ -50,6 +52,7 @@ pub use download::ring::FOLLOWED;
 pub use download::seeders::{CongestedSeeders, Swarm};
 pub use download::topology::{Position, Topology};
 pub use excludes::{Excludes, NameRules, TooManyRules};
+pub use file_set::FileSet;
 pub use link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
 pub use link_paths::{PathEntry, resolves};
 pub use options::{INLINE_LINK_LIST_BYTES_MAX, TransferOptions};
@@ -71,8 +74,8 @@ pub use store::{
 pub use target::Target;
 pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
 pub use transaction::received::{
-    Applied, Effects, FolderLocation, FreedSpace, GeneratedFiles, HashCache, InnerFolders, ReceivedFolder, Unfetched,
-    Update, old_name,
+    Applied, Effects, FolderLocation, FoundFiles, FreedSpace, GeneratedFiles, HashCache, InnerFolders, ReceivedFolder,
+    Unfetched, Update, old_name,
 };
 pub use transfer::{
     Sender, Subject, TransferName,

@@ -1,9 +1,17 @@
 //! Paths of files in a package. They are relative, and mean the same file on every system that can store them.
 
-use std::{borrow::Borrow, cmp::Ordering, fmt, str::FromStr};
+use std::{
+    borrow::Borrow,
+    cmp::Ordering,
+    fmt,
+    hash::{DefaultHasher, Hasher},
+    str::FromStr,
+};
 
 use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization;
+
+use crate::shared::SharedStr;
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 4096;
@@ -21,10 +29,10 @@ pub const EMPTY_FOLDER: &str = ".banyan-folder";
 const DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 
 /// A valid path of a file in a package, with `/` between its parts.
-/// It stays inside the package's folder on every system. Paths are ordered bytewise.
+/// It stays inside the package's folder on every system. Paths are ordered bytewise. A clone shares the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct PackagePath(Box<str>);
+#[serde(try_from = "String")]
+pub struct PackagePath(SharedStr);
 
 /// The error for a path that is not allowed in a package; whoever wrote the path is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,8 +87,17 @@ impl PackagePath {
 
     /// The path.
     #[must_use]
-    pub const fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    pub(crate) const fn shared(&self) -> &SharedStr {
+        &self.0
+    }
+
+    /// Moves the texts of at most a million `paths` into one allocation, which takes less memory than one for each.
+    pub(crate) fn pack<'a>(paths: impl Iterator<Item = &'a mut Self>) {
+        SharedStr::pack(paths.map(|path| &mut path.0).collect());
     }
 
     /// The path's parts: folders, then the file's name.
@@ -173,8 +190,14 @@ pub struct Collision(pub PackagePath, pub PackagePath);
 ///
 /// # Errors
 /// [`Collision`] with the first two paths that collide.
-pub fn check_collisions<'a>(paths: impl IntoIterator<Item = &'a PackagePath>) -> Result<(), Collision> {
-    let mut folded: Vec<(String, &PackagePath)> = paths.into_iter().map(|path| (fold(path.as_str()), path)).collect();
+pub fn check_collisions<'a>(
+    paths: impl IntoIterator<Item = &'a PackagePath, IntoIter: Clone>,
+) -> Result<(), Collision> {
+    let paths = paths.into_iter();
+    if !may_collide(paths.clone()) {
+        return Ok(());
+    }
+    let mut folded: Vec<(String, &PackagePath)> = paths.map(|path| (fold(path.as_str()), path)).collect();
     // Sorted by parts, the paths in one folder are adjacent, and a path comes before the paths below it.
     folded.sort_unstable_by(|(a, _), (b, _)| by_parts(a, b));
     for pair in folded.windows(2) {
@@ -193,6 +216,24 @@ pub fn check_collisions<'a>(paths: impl IntoIterator<Item = &'a PackagePath>) ->
         }
     }
     Ok(())
+}
+
+/// Whether two files or folders of `paths` have the same hash when they are folded. This takes 8 bytes for each. If the paths
+/// are not sorted, it may also take one folder for two.
+fn may_collide<'a>(paths: impl Iterator<Item = &'a PackagePath>) -> bool {
+    let (mut hashes, mut last) = (Vec::new(), "");
+    for path in paths.map(PackagePath::as_str) {
+        let common = path.bytes().zip(last.bytes()).take_while(|(a, b)| a == b).count();
+        let new_folders = (common..path.len()).filter(|end| path.as_bytes()[*end] == b'/');
+        for end in new_folders.chain([path.len()]) {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(fold(&path[..end]).as_bytes());
+            hashes.push(hasher.finish());
+        }
+        last = path;
+    }
+    hashes.sort_unstable();
+    hashes.array_windows().any(|[one, next]| one == next)
 }
 
 fn by_parts(a: &str, b: &str) -> Ordering {
@@ -250,7 +291,7 @@ impl TryFrom<String> for PackagePath {
 
 impl From<PackagePath> for String {
     fn from(path: PackagePath) -> Self {
-        path.0.into()
+        path.as_str().to_owned()
     }
 }
 

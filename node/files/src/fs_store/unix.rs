@@ -430,13 +430,13 @@ impl Store for FsStore {
 
     fn status_batch(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
         in_parts(paths, STATS_PER_THREAD_MIN, |paths| {
-            let mut last: Option<(&str, OwnedFd)> = None;
+            let mut last: Option<(&str, Option<OwnedFd>)> = None;
             let look = |&path| {
                 let (above, name) = checked(path).ok()?.rsplit_once('/').unwrap_or(("", path));
                 if last.as_ref().is_none_or(|(last, _)| *last != above) {
-                    last = Some((above, self.open_parent(&path_of(dir, path)).ok()?.0));
+                    last = Some((above, self.open_parent(&path_of(dir, path)).ok().map(|(open, _)| open)));
                 }
-                let stat = fs::statat(&last.as_ref()?.1, on_disk(name), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+                let stat = fs::statat(last.as_ref()?.1.as_ref()?, on_disk(name), AtFlags::SYMLINK_NOFOLLOW).ok()?;
                 Some(self.status_of(&stat))
             };
             paths.iter().map(look).collect()
@@ -473,6 +473,16 @@ impl Store for FsStore {
         }
         entries.sort_unstable();
         Ok(entries)
+    }
+
+    fn is_empty(&self, dir: &str) -> Result<bool, StoreError> {
+        let open = self.dir(dir, checked(dir)?, DIR_FLAGS)?;
+        for entry in Dir::read_from(&open).map_err(to_store_error(dir))? {
+            if ![c".", c".."].contains(&entry.map_err(to_store_error(dir))?.file_name()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn create_dir(&self, path: &str) -> Result<(), StoreError> {

@@ -12,14 +12,22 @@
 mod layout;
 mod limits;
 
-use std::{fmt, str::FromStr};
+use std::{
+    fmt,
+    io::{self, BufWriter, Read, Write},
+    str::FromStr,
+};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{Error as _, SeqAccess, Visitor},
+};
 use serde_bytes::{ByteArray, ByteBuf, Bytes};
 
 use self::layout::Layout;
 pub use self::limits::{FILES_MAX, MANIFEST_BYTES_MAX, check_size};
 use super::{
+    cbor,
     path::{Collision, EMPTY_FOLDER, PackagePath, check_collisions},
     piece::{self, FileHashes, Hash, PIECE_BYTES},
 };
@@ -30,6 +38,8 @@ pub const MODE_FILE: u32 = 0o644;
 pub const MODE_PROGRAM: u32 = 0o755;
 
 const FORMAT: u8 = 1;
+/// The number of files whose paths share one allocation.
+const PACKED_FILES: usize = 4096;
 
 /// A package's id: the BLAKE3 hash of its manifest. It is written as 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -63,6 +73,7 @@ pub struct Manifest {
     files: Vec<FileEntry>,
     layout: Layout,
     bytes: u64,
+    encoded_bytes: u64,
     id: PackageId,
 }
 
@@ -137,6 +148,7 @@ impl Manifest {
     /// [`ManifestError`] if they cannot make up a package.
     pub fn new(mut files: Vec<FileEntry>) -> Result<Self, ManifestError> {
         files.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+        files.chunks_mut(PACKED_FILES).for_each(pack);
         Self::of_sorted(files)
     }
 
@@ -149,14 +161,23 @@ impl Manifest {
             return Err(ManifestError::Large);
         }
         let id = PackageId::of(bytes);
-        let (format, files): (u8, Vec<FileEntry>) = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 8)
+        let manifest = Self::read(&mut bytes)?;
+        // The ids match only if the input equals the canonical encoding.
+        if manifest.id == id { Ok(manifest) } else { Err(ManifestError::NotCanonical) }
+    }
+
+    /// Reads a manifest from a stream, and no byte beyond it. The caller has to check the id, since the form need not be
+    /// canonical.
+    ///
+    /// # Errors
+    /// [`ManifestError`] if the stream fails, or does not begin with a manifest.
+    pub fn read(input: &mut dyn Read) -> Result<Self, ManifestError> {
+        let (format, PackedFiles(files)): (u8, _) = ciborium::de::from_reader_with_recursion_limit(input, 8)
             .map_err(|error| ManifestError::Malformed(error.to_string()))?;
         if format != FORMAT {
             return Err(ManifestError::Malformed(format!("format {format}, not {FORMAT}")));
         }
-        let manifest = Self::of_sorted(files)?;
-        // The ids match only if the input equals the canonical encoding.
-        if manifest.id == id { Ok(manifest) } else { Err(ManifestError::NotCanonical) }
+        Self::of_sorted(files)
     }
 
     fn of_sorted(files: Vec<FileEntry>) -> Result<Self, ManifestError> {
@@ -169,20 +190,36 @@ impl Manifest {
         files.iter().try_for_each(FileEntry::check)?;
         check_collisions(files.iter().map(|file| &file.path))?;
         let mut hasher = blake3::Hasher::new();
-        ciborium::into_writer(&(FORMAT, &files), &mut hasher).expect("hashing does not fail");
+        // BLAKE3 is much faster on large blocks. The buffer is flushed when it is dropped.
+        ciborium::into_writer(&(FORMAT, &files), BufWriter::with_capacity(64 * 1024, &mut hasher))
+            .expect("hashing does not fail");
         if hasher.count() > MANIFEST_BYTES_MAX as u64 {
             return Err(ManifestError::Large);
         }
         let (layout, bytes) = (Layout::of(&files), files.iter().map(|file| file.size).sum());
-        Ok(Self { files, layout, bytes, id: PackageId(hasher.finalize().into()) })
+        Ok(Self { files, layout, bytes, encoded_bytes: hasher.count(), id: PackageId(hasher.finalize().into()) })
     }
 
     /// The CBOR of the manifest, at most [`MANIFEST_BYTES_MAX`].
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(128 * self.files.len() + 32 * self.extent_count() as usize);
-        ciborium::into_writer(&(FORMAT, &self.files), &mut bytes).expect("writing to memory does not fail");
+        let mut bytes = Vec::with_capacity(self.encoded_bytes as usize);
+        self.write(&mut bytes).expect("writing to memory does not fail");
         bytes
+    }
+
+    /// Writes the CBOR of the manifest, in many small parts.
+    ///
+    /// # Errors
+    /// `out` fails.
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        cbor::write(out, &(FORMAT, &self.files))
+    }
+
+    /// The length of the CBOR of the manifest.
+    #[must_use]
+    pub const fn encoded_bytes(&self) -> u64 {
+        self.encoded_bytes
     }
 
     /// The package's id.
@@ -251,6 +288,41 @@ impl<'de> Deserialize<'de> for FileEntry {
             Deserialize::deserialize(deserializer)?;
         let (pieces, []) = pieces.as_chunks() else { return Err(D::Error::custom("half a hash of a piece")) };
         Ok(Self { path, size, mode, root: root.into_array(), pieces: pieces.into() })
+    }
+}
+
+fn pack(files: &mut [FileEntry]) {
+    PackagePath::pack(files.iter_mut().map(|file| &mut file.path));
+}
+
+/// A list of files whose paths are packed while it is decoded.
+struct PackedFiles(Vec<FileEntry>);
+
+impl<'de> Deserialize<'de> for PackedFiles {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for PackedFiles {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of files")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self, A::Error> {
+        let mut packed = 0;
+        while let Some(file) = list.next_element()? {
+            self.0.push(file);
+            if self.0.len() - packed == PACKED_FILES {
+                pack(&mut self.0[packed..]);
+                packed = self.0.len();
+            }
+        }
+        pack(&mut self.0[packed..]);
+        self.0.shrink_to_fit();
+        Ok(self)
     }
 }
 

@@ -14,6 +14,7 @@
 pub(crate) mod conformance;
 pub(crate) mod ops;
 pub mod raw_names;
+mod stream;
 
 #[cfg(test)]
 pub(crate) mod sim;
@@ -24,7 +25,8 @@ pub use ops::{
     ReadAt, TREE_DEPTH_MAX, create_dirs, keeps_modes, path_of, read_all, remove_tree, replace_file, sync_dirs,
     sync_tree, write_new,
 };
-pub(crate) use ops::{SYNC_BATCH, data_ranges, is_zero, parent, read_if_valid, status_batch, walk};
+pub(crate) use ops::{SYNC_BATCH, data_ranges, is_zero, parent, read_if_valid, status_batch, status_batches, walk};
+pub(crate) use stream::{read_with, replace_with};
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;
@@ -345,6 +347,14 @@ pub trait Store {
     /// # Errors
     /// The path is missing or not a folder, or the folder has too many entries.
     fn list(&self, dir: &str) -> Result<Vec<DirEntry>, StoreError>;
+
+    /// Whether a folder has no entries.
+    ///
+    /// # Errors
+    /// As [`Store::list`].
+    fn is_empty(&self, dir: &str) -> Result<bool, StoreError> {
+        Ok(self.list(dir)?.is_empty())
+    }
 
     /// Creates a folder whose parent exists.
     ///

@@ -10,6 +10,8 @@ use super::{Access, Kind, Status, Store, StoreError};
 
 /// Number of paths synced in one batch.
 pub(crate) const SYNC_BATCH: usize = 4096;
+/// Number of paths that are looked at in one batch.
+const STATUS_BATCH: usize = 8192;
 /// Deepest nesting of folders that is walked.
 pub const TREE_DEPTH_MAX: usize = 256;
 
@@ -53,6 +55,22 @@ pub(crate) fn status_batch<'a, S: Store>(
     paths: impl IntoIterator<Item = &'a str>,
 ) -> std::iter::Chain<std::vec::IntoIter<Option<Status>>, std::iter::Repeat<Option<Status>>> {
     store.status_batch(dir, &paths.into_iter().collect::<Vec<_>>()).into_iter().chain(std::iter::repeat(None))
+}
+
+/// The result of [`Store::status_batch`] for each of `paths`, with the value that belongs to it. Only one batch is in memory
+/// at a time. Without `dir`, nothing is looked at.
+pub(crate) fn status_batches<'a, S: Store, T>(
+    store: &S,
+    dir: Option<&str>,
+    mut paths: impl Iterator<Item = (&'a str, T)>,
+) -> impl Iterator<Item = (&'a str, T, Option<Status>)> {
+    let batches = std::iter::from_fn(move || {
+        let batch: Vec<_> = paths.by_ref().take(STATUS_BATCH).collect();
+        let asked: Vec<&str> = batch.iter().map(|(path, _)| *path).collect();
+        let seen = dir.map(|dir| store.status_batch(dir, &asked)).unwrap_or_default();
+        (!batch.is_empty()).then(|| batch.into_iter().zip(seen.into_iter().chain(std::iter::repeat(None))))
+    });
+    batches.flatten().map(|((path, value), seen)| (path, value, seen))
 }
 
 /// Creates a folder and any missing parents. The new folders are not durable until [`sync_dirs`] is called.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Library, Receipt, TransactionError, layout};
 use crate::{
     cbor,
+    manifest::MANIFEST_BYTES_MAX,
     scan::index::TICK_NS,
     store::{
         Access, Kind, Metadata, Status, Store, StoreError, path_of, read_if_valid, remove_tree, replace_file,
@@ -21,7 +22,7 @@ use crate::{
 /// The inventory's name in its folder.
 pub(super) const INVENTORY: &str = ".banyan-unpacked";
 /// Size limit of an inventory, enough for the largest package allowed.
-const INVENTORY_BYTES_MAX: u64 = 384 * 1024 * 1024;
+const INVENTORY_BYTES_MAX: u64 = 6 * MANIFEST_BYTES_MAX as u64;
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// Placeholder modification time for a file that must be hashed before it is trusted.
 pub(super) const UNKNOWN_NS: i64 = i64::MIN;

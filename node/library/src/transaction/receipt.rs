@@ -2,9 +2,12 @@
 //!
 //! A folder with a receipt keeps that package's id, even if it is damaged or users add files.
 
-use std::sync::Arc;
+use std::{
+    io::{self, Read, Write},
+    sync::Arc,
+};
 
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
 use serde_bytes::ByteBuf;
 
 use super::{
@@ -16,6 +19,7 @@ use super::{
 use crate::{
     attributes::Attributes,
     author::Author,
+    cbor::{self, Major},
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     store::{Store, path_of, read_if_valid, remove_tree, replace_file},
     unpack::Unpacked,
@@ -40,37 +44,51 @@ pub struct Receipt {
     pub attributes: Option<Attributes>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    title: Option<(String, String)>,
-    authors: Vec<Author>,
-    manifest: ByteBuf,
-    #[serde(default)]
-    attributes: Option<ByteBuf>,
-}
-
 impl Receipt {
     pub(super) fn files(&self) -> impl Iterator<Item = Unpacked> {
         self.manifest.files().iter().map(|file| Unpacked { path: file.path.clone(), size: file.size, hash: file.root })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let title = self.title.clone().map(|title| (title.name, title.version));
-        let attributes = self.attributes.as_ref().map(|attributes| attributes.encode().into());
-        crate::cbor::encode(&Stored {
-            title,
-            attributes,
-            authors: self.authors.clone(),
-            manifest: self.manifest.encode().into(),
-        })
+        let mut bytes = Vec::new();
+        self.write(&mut bytes, false).expect("writing to memory does not fail");
+        bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { title, authors, manifest, attributes } = ciborium::from_reader(bytes).ok()?;
+    /// Writes the receipt as a map, and that within a byte string if it `is_nested`.
+    pub(super) fn write(&self, out: &mut dyn Write, is_nested: bool) -> io::Result<()> {
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        cbor::write_head(&mut before, Major::Map, 4)?;
+        cbor::write_field(&mut before, "title", &self.title.as_ref().map(|title| (&title.name, &title.version)))?;
+        cbor::write_field(&mut before, "authors", &self.authors)?;
+        cbor::write(&mut before, "manifest")?;
+        cbor::write_head(&mut before, Major::Bytes, self.manifest.encoded_bytes())?;
+        cbor::write_field(&mut after, "attributes", &self.attributes.as_ref().map(|it| ByteBuf::from(it.encode())))?;
+        if is_nested {
+            cbor::write_head(out, Major::Bytes, (before.len() + after.len()) as u64 + self.manifest.encoded_bytes())?;
+        }
+        out.write_all(&before)?;
+        self.manifest.write(out)?;
+        out.write_all(&after)
+    }
+
+    /// Reads the map of a receipt. `None` if it is damaged.
+    pub(super) fn read(input: &mut dyn Read) -> Option<Self> {
+        let (mut title, mut authors, mut manifest, mut attributes) = (None::<(String, String)>, None, None, None);
+        cbor::read_map(input, |key, input| {
+            match key {
+                "title" => title = cbor::read(input)?,
+                "authors" => authors = Some(cbor::read(input)?),
+                "manifest" => manifest = Some(cbor::read_nested(input, |input| Manifest::read(input).ok())?),
+                "attributes" => attributes = cbor::read::<Option<ByteBuf>>(input)?,
+                _ => IgnoredAny = cbor::read(input)?,
+            }
+            Some(())
+        })?;
         let title = title.and_then(|(name, version)| Title::new(&name, &version).ok());
-        let manifest = Arc::new(Manifest::decode(&manifest).ok()?);
+        let manifest = Arc::new(manifest?);
         let attributes = attributes.and_then(|bytes| Attributes::decode(&bytes, &manifest));
-        Some(Self { manifest, title, authors, attributes })
+        Some(Self { manifest, title, authors: authors?, attributes })
     }
 }
 
@@ -96,7 +114,7 @@ impl<S: Store> Library<S> {
     pub fn receipt(&self, name: &str) -> Result<Option<Receipt>, TransactionError> {
         let Some(package) = self.fetched(name)? else { return Ok(None) };
         let bytes = read_if_valid(&self.store, &path_of(name, RECEIPT), RECEIPT_BYTES_MAX)?;
-        Ok(bytes.and_then(|bytes| Receipt::decode(&bytes)).filter(|receipt| receipt.manifest.id() == package))
+        Ok(bytes.and_then(|bytes| Receipt::read(&mut &bytes[..])).filter(|receipt| receipt.manifest.id() == package))
     }
 
     /// Adds a missing receipt to a folder, unless the folder now holds another package. The next audit reads all its files.

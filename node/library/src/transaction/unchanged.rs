@@ -31,7 +31,7 @@ impl<S: Store> Library<S> {
     ) -> Result<Vec<usize>, TransactionError> {
         let Some(receipt) = self.owned(name)?.and(self.receipt(name)?) else { return Ok(Vec::new()) };
         let private = |manifest: &Manifest, attributes: Option<&Attributes>| -> BTreeMap<_, _> {
-            let files = attributes.into_iter().flat_map(|attributes| &attributes.private_files);
+            let files = attributes.into_iter().flat_map(|attributes| attributes.private_files.iter());
             files
                 .filter_map(|(index, mode)| Some((manifest.files().get(*index as usize)?.path.clone(), *mode)))
                 .collect()

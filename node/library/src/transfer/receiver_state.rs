@@ -118,7 +118,7 @@ impl ReceiverState {
         space: DiskSpace,
         demand: impl FnOnce(&Unfetched) -> SpaceDemand,
     ) -> Work {
-        unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains_key(file)).collect();
+        unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains(*file)).collect();
         if space.whole + space.slack + space.margin <= space.free {
             return Work::Fetch;
         }
@@ -162,7 +162,7 @@ impl ReceiverState {
             return AfterAttempt::Done;
         }
         // Each batch covers files that no earlier one has, so the loop ends.
-        self.tried.extend(files.filter(|it| !unfetched.deferred.contains(it) && !unfetched.found.contains_key(it)));
+        self.tried.extend(files.filter(|it| !unfetched.deferred.contains(it) && !unfetched.found.contains(*it)));
         self.conflicts = 0;
         AfterAttempt::Again
     }

@@ -3,7 +3,6 @@
 //! The server reads pieces through these types, wherever the files lie. A *root* is an open shared folder.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     ops::Range,
     sync::{Arc, Mutex},
@@ -11,6 +10,7 @@ use std::{
 };
 
 use banyan_library::{
+    FoundFiles,
     attributes::Attributes,
     author::Author,
     bitfield::PieceSet,
@@ -43,8 +43,8 @@ pub(crate) struct Partial {
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) authors: Vec<Author>,
     pub(crate) attributes: Option<Attributes>,
-    /// The files that lie in a received folder already, by index, with their paths in the store.
-    pub(crate) in_place: BTreeMap<usize, String>,
+    /// The files that lie in a received folder already.
+    pub(crate) in_place: FoundFiles,
     /// The pieces of which a later instalment of the transfer brings all or a part.
     pub(crate) deferred: PieceSet,
     /// Pieces that were checked and written.
@@ -189,8 +189,8 @@ impl Held {
                 })
             }
             Self::Partial(partial) => {
-                let staged = partial.root.library.staged(&partial.folder, entry);
-                store.open(partial.in_place.get(&file).unwrap_or(&staged), Access::Read).ok()
+                let staged = || partial.root.library.staged(&partial.folder, entry);
+                store.open(&partial.in_place.place(file, entry).unwrap_or_else(staged), Access::Read).ok()
             }
             Self::Sent(_) => None,
         };

@@ -85,20 +85,13 @@ impl<S: Store> Download<S> {
         location: &FolderLocation,
         unfetched: &Unfetched,
     ) -> Result<(), TransactionError> {
-        let (mut coming, mut moving) = (Vec::new(), Vec::new());
-        for (index, file) in self.manifest.files().iter().enumerate() {
-            let path = file.path.as_str();
-            match unfetched.found.get(&index) {
-                Some(place) if location.path(path).is_some_and(|own| location.place(own) == *place) => continue,
-                Some(_) => moving.push(index),
-                None if unfetched.deferred.contains(&index) => continue,
-                None => {}
-            }
-            coming.push(path);
-        }
+        let (files, Unfetched { found, deferred }) = (self.manifest.files(), unfetched);
+        let is_coming =
+            |file: &usize| found.elsewhere.contains_key(file) || !(found.contains(*file) || deferred.contains(file));
+        let coming = (0..files.len()).filter(is_coming).map(|file| files[file].path.as_str());
         stage_folders(self.store(), (&self.work, location), coming)?;
         // Create their folders now: `seal` restricts only those private folders that exist by then.
-        for file in moving {
+        for &file in found.elsewhere.keys() {
             create_dirs(self.store(), parent(&self.staged(file)))?;
         }
         Ok(())

@@ -128,7 +128,7 @@ impl<S: Store> Library<S> {
             written: BTreeSet::new(),
             unsynced: BTreeSet::new(),
             linked: BTreeSet::new(),
-            in_place: received.iter().flat_map(|(_, it)| it.found.keys().chain(&it.deferred)).copied().collect(),
+            in_place: received.iter().flat_map(|(_, it)| it.found.iter().chain(it.deferred.iter().copied())).collect(),
             is_for_received: received.is_some(),
             unmade: BTreeSet::new(),
             unnamed: Vec::new(),
@@ -237,8 +237,8 @@ impl<S: Store> Download<S> {
         let Some(attributes) = self.attributes()? else { return Ok(None) };
         // Apply the private modes again, since missing files may have been recreated.
         self.restrict(&attributes)?;
-        for (file, modified_ns) in attributes.modified_ns.iter().enumerate() {
-            if let Some(modified_ns) = modified_ns.filter(|_| self.is_staged(file)) {
+        for file in 0..self.manifest.files().len() {
+            if let Some(modified_ns) = attributes.modified_ns(file).filter(|_| self.is_staged(file)) {
                 // A linked file may be a running program, which cannot be opened for writing.
                 let access = if self.linked.contains(&file) { Access::Read } else { Access::Write };
                 self.store().set_modified(&self.store().open(&self.staged(file), access)?, modified_ns);

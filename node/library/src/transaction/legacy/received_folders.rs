@@ -16,7 +16,7 @@ use crate::{
         HOME, Library, PACKAGE_MARKER, TransactionError,
         inventory::{self, INVENTORY},
         receipt::RECEIPT,
-        received::{Entry, FolderLocation, GeneratedFiles, ReceivedFolder, Stamp, tree},
+        received::{Entries, Entry, FolderLocation, GeneratedFiles, ReceivedFolder, Stamp, tree},
     },
     version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
@@ -45,8 +45,8 @@ impl<S: Store> Library<S> {
         // The inventory has no ctimes, so it cannot rule out an edit that has kept size and date.
         let stamps: BTreeMap<_, _> =
             trusted.map(|it| (&it.file.path, Stamp(it.file.size, it.modified_ns, 0, 0).unverified())).collect();
-        let mut entries = BTreeMap::new();
-        for (path, wanted) in tree.wanted {
+        let mut entries = Entries::new(tree.names.clone());
+        for (path, wanted) in tree.iter() {
             let stamp = wanted.file.and_then(|file| stamps.get(&receipt.manifest.files()[file].path).copied());
             entries.insert(path, Entry::new(wanted.item, stamp));
         }
@@ -69,10 +69,10 @@ impl ReceivedFolder {
     /// Whether all files lie in the subfolder `inner` because one of its names is [taken](is_taken), as version 0.2.0 put them.
     #[must_use]
     pub fn is_nested_at(&self, inner: &str) -> bool {
-        let is_around = |path: &String| tree::below(path, inner).or(tree::below(inner, path)).is_some();
-        let mut inside = self.entries.keys().filter_map(|path| tree::below(path, inner));
+        let is_around = |(path, _)| tree::below(path, inner).or(tree::below(inner, path)).is_some();
+        let mut inside = self.entries.iter().filter_map(|(path, _)| tree::below(path, inner));
         self.location.inner.is_empty()
-            && self.entries.keys().all(is_around)
+            && self.entries.iter().all(is_around)
             && inside.any(|it| !it.contains('/') && is_taken(it))
     }
 

@@ -12,10 +12,8 @@ use std::{
     io,
 };
 
-use serde_bytes::ByteBuf;
-
 use super::{
-    Effects, Entry, Library, RECORD_BYTES_MAX, ReceivedFolder, Stamp, TransactionError, Update,
+    Effects, Entry, Library, ReceivedFolder, Stamp, TransactionError, Update,
     effects::StepResults,
     old_copies,
     plan::{Replaces, Steps},
@@ -23,12 +21,13 @@ use super::{
     tree::{self, Permissions, Tree, Wanted},
 };
 use crate::{
+    cbor::{self, Major},
     changes::Item,
     link_list::LINKS_DIR,
     piece::PIECE_BYTES,
     store::{
-        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, data_ranges, parent, path_of, read_all,
-        remove_tree, replace_file, status_batch,
+        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, data_ranges, parent, path_of, read_with,
+        remove_tree, replace_with, status_batches,
     },
     transaction::{Work, inventory, layout::STAGED_VERSION_FILE, legacy, modified_ns},
     version_file::VERSION_FILE,
@@ -94,23 +93,26 @@ impl<S: Store> Library<S> {
         self.stage_moved(work, &received, &moves)?;
         self.stamp_staged(work, &mut received, &tree, &steps)?;
         self.check_moved(&received.location, &moves)?;
-        let plan = crate::cbor::encode(&(ByteBuf::from(received.encode()), &steps));
-        if plan.len() as u64 > RECORD_BYTES_MAX {
-            return Err(StoreError::TooMuch(work.plan(), RECORD_BYTES_MAX, "bytes").into());
-        }
         self.store.restrict(&work.dir, 0o700)?;
-        replace_file(&self.store, &work.plan(), &plan)?;
+        replace_with(&self.store, &work.plan(), |out| {
+            cbor::write_head(out, Major::Array, 2)?;
+            cbor::write_nested(out, &|out| received.write(out))?;
+            cbor::write(out, &steps)
+        })?;
         self.carry_out(work, Run::new(&self.store, received, &tree, false), &steps)
     }
 
     /// Finishes the update that was committed in `work`. `None` if there is none.
     pub(in crate::transaction) fn finish_update(&self, work: &Work) -> Result<Option<Applied>, TransactionError> {
-        let Some(bytes) = read_all(&self.store, &work.plan(), RECORD_BYTES_MAX)? else { return Ok(None) };
+        let read = |input: &mut dyn io::Read| {
+            cbor::read_head(input, Major::Array)?;
+            Some((cbor::read_nested(input, ReceivedFolder::read)?, cbor::read::<Steps>(input)?))
+        };
+        let Some(plan) = read_with(&self.store, &work.plan(), read)? else { return Ok(None) };
         let damaged = || StoreError::from_io(&work.plan(), io::Error::other("the plan is damaged"));
-        let (record, steps): (ByteBuf, Steps) = ciborium::from_reader(&bytes[..]).map_err(|_| damaged())?;
-        let received = ReceivedFolder::decode(&record).ok_or_else(damaged)?;
+        let (received, steps) = plan.ok_or_else(damaged)?;
         let tree = tree::build(&received.location, &received.receipt, &received.made).ok_or_else(damaged)?;
-        if !steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).all(|path| tree.wanted.contains_key(path)) {
+        if !steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).all(|path| tree.contains(path)) {
             return Err(damaged().into());
         }
         self.carry_out(work, Run::new(&self.store, received, &tree, true), &steps).map(Some)
@@ -124,24 +126,17 @@ impl<S: Store> Library<S> {
         tree: &Tree,
         steps: &Steps,
     ) -> Result<(), StoreError> {
-        let files = received.receipt.manifest.files();
-        let mut staged = Vec::new();
-        for (path, entry) in &mut received.entries {
-            if let Some(file) = tree.wanted.get(path).and_then(|wanted| wanted.file)
-                && entry.stamp.is_none()
-                && !steps.deferred.contains(path)
-            {
-                staged.push((entry, files[file].path.as_str()));
-            }
-        }
-        let new = work.fresh();
-        let batched = status_batch(&self.store, &new, staged.iter().map(|(_, path)| *path).collect::<Vec<_>>());
-        for ((entry, path), batched) in staged.into_iter().zip(batched) {
+        let (files, new) = (tree.names.manifest().files(), work.fresh());
+        // The other files stay, and have their stamps.
+        let puts = steps.puts.iter().filter_map(|(path, _)| Some((files[tree.at(path).file?].path.as_str(), path)));
+        let is_unstamped = |path: &str| received.entries.get(path).is_some_and(|entry| entry.stamp.is_none());
+        let staged: Vec<_> = puts.filter(|(_, path)| is_unstamped(path)).collect();
+        for (in_package, path, batched) in status_batches(&self.store, Some(&new), staged.into_iter()) {
             let seen = match batched {
                 Some(_) => batched,
-                None => self.store.status(&path_of(&new, path))?,
+                None => self.store.status(&path_of(&new, in_package))?,
             };
-            entry.stamp = seen.as_ref().map(Stamp::of);
+            received.entries.set_stamp(path, seen.as_ref().map(Stamp::of));
         }
         Ok(())
     }
@@ -258,10 +253,10 @@ impl<'a, S: Store> Run<'a, S> {
                 if !has_arrived {
                     match replaces {
                         Replaces::This(entry) | Replaces::Any(Some(entry)) => {
-                            self.received.entries.insert(path.clone(), entry.clone())
+                            self.received.entries.insert(path, Entry::clone(entry))
                         }
                         Replaces::Nothing | Replaces::Any(None) => self.received.entries.remove(path),
-                    };
+                    }
                 }
             }
             self.sync()?;
@@ -314,7 +309,7 @@ impl<'a, S: Store> Run<'a, S> {
             }
         }
         self.store.create_dir(&place)?;
-        self.close(&place, &self.tree.wanted[path]).map(|()| false)
+        self.close(&place, &self.tree.at(path)).map(|()| false)
     }
 
     /// Removes the group and other permissions at `place` that `wanted` does not grant.
@@ -325,7 +320,10 @@ impl<'a, S: Store> Run<'a, S> {
     /// Puts the file or link at `path`. `has_moved` says that its folder has come from `new/`.
     fn put(&mut self, work: &Work, path: &str, replaces: &Replaces, has_moved: bool) -> Result<(), StoreError> {
         let (store, tree) = (self.store, self.tree);
-        let wanted = &tree.wanted[path];
+        let wanted = &tree.at(path);
+        if has_moved && tree.names.find(path).is_some() {
+            return Ok(());
+        }
         let place = self.received.location.place(path);
         let beside = self.beside(&place);
         if let Some(file) = wanted.file.filter(|_| tree.first_name(path, wanted).is_none()) {
@@ -380,11 +378,9 @@ impl<'a, S: Store> Run<'a, S> {
             Err(error) if crosses_disks(&error) => {}
             moved => return moved,
         }
-        let stamp = self.copy((staged, &found), beside, &self.tree.wanted[path])?;
+        let stamp = self.copy((staged, &found), beside, &self.tree.at(path))?;
         self.replace_from(path, beside, replaces)?;
-        if let Some(entry) = self.received.entries.get_mut(path) {
-            entry.stamp = stamp;
-        }
+        self.received.entries.set_stamp(path, stamp);
         self.store.sync_dir(parent(&place))?;
         self.store.remove_file(staged)
     }
@@ -401,9 +397,7 @@ impl<'a, S: Store> Run<'a, S> {
         let found = self.store.metadata(&place)?.ok_or_else(|| StoreError::NotFound(place.clone()))?;
         let stamp = self.copy((&place, &found), &beside, wanted)?;
         self.replace_from(path, &beside, &Replaces::Any(None))?;
-        if let Some(entry) = self.received.entries.get_mut(path) {
-            entry.stamp = stamp;
-        }
+        self.received.entries.set_stamp(path, stamp);
         Ok(stamp.map_or(0, Stamp::inode))
     }
 
@@ -437,10 +431,10 @@ impl<'a, S: Store> Run<'a, S> {
             Replaces::Any(_) => true,
         };
         self.changed_inodes.insert(found.inode);
-        if may_go || (self.again && self.has_content(&place, &found, &self.tree.wanted[path].item)) {
+        if may_go || (self.again && self.has_content(&place, &found, &self.tree.at(path).item)) {
             return Ok(());
         }
-        if found.kind == Kind::Other && matches!(self.tree.wanted[path].item, Item::Link(_)) {
+        if found.kind == Kind::Other && matches!(self.tree.at(path).item, Item::Link(_)) {
             // The user's link stays at its path until the new one replaces it, so that the path is never absent.
             let store = self.store;
             return self.set_aside_by(path, &|from, to| store.hard_link(from, to).or_else(|_| store.rename(from, to)));

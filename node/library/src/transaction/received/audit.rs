@@ -6,8 +6,9 @@
 use std::{collections::BTreeSet, io};
 
 use super::{
-    HashCache, InnerFolders, Library, ReceivedFolder, Stamp, TransactionError, inner_folder_of,
-    survey::{Inspector, stat, stat_all},
+    Entry, HashCache, InnerFolders, Library, ReceivedFolder, Stamp, TransactionError, inner_folder_of,
+    seen::stat_all,
+    survey::{Inspector, stat},
 };
 use crate::{
     changes::Item,
@@ -17,8 +18,8 @@ use crate::{
 
 impl ReceivedFolder {
     /// The primary path of each of the manifest's files, with its index there.
-    fn files(&self) -> (Vec<usize>, Vec<&str>) {
-        self.names.iter().enumerate().filter_map(|(file, name)| Some((file, name.as_deref()?))).unzip()
+    fn files(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.names.iter().map(|(file, path)| (path, file))
     }
 }
 
@@ -38,11 +39,9 @@ impl<S: Store> Library<S> {
     /// # Errors
     /// The disk fails.
     pub fn audit_received(&self, received: &ReceivedFolder) -> Result<Audit, TransactionError> {
-        let (files, paths) = received.files();
         let mut audit = Audit::default();
-        for ((file, path), seen) in
-            files.into_iter().zip(&paths).zip(stat_all(&self.store, &received.location, &paths)?)
-        {
+        for looked in stat_all(&self.store, &received.location, received.files())? {
+            let (path, file, seen) = looked?;
             match seen {
                 None => audit.missing.push(received.location.shown(path)),
                 Some(seen) if !received.is_unchanged(file, &seen.found) => {
@@ -63,18 +62,16 @@ impl<S: Store> Library<S> {
         received: &ReceivedFolder,
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<ReceivedFolder, TransactionError> {
-        let (files, paths) = received.files();
-        let seen = stat_all(&self.store, &received.location, &paths)?;
         let cache = &mut HashCache::default();
         let mut inspector =
             Inspector { store: &self.store, location: &received.location, earlier: None, cache, progress };
         let mut verified = received.clone();
-        for ((file, path), seen) in files.into_iter().zip(paths).zip(seen) {
-            let sent = &received.receipt.manifest.files()[file];
-            let item = Item::File(sent.size, sent.root);
-            let (Some(seen), Some(entry)) = (seen, verified.entries.get_mut(path)) else { continue };
-            if entry.item == item {
-                entry.stamp = inspector.holds(path, &seen, &item)?.then(|| Stamp::of(&seen));
+        for looked in stat_all(&self.store, &received.location, received.files())? {
+            let (path, file, Some(seen)) = looked? else { continue };
+            let item = received.names.item(file);
+            if received.entries.get(path).is_some_and(|entry| entry.item == item) {
+                verified.entries.set_stamp(path, inspector.holds(path, &seen, &item)?.then(|| Stamp::of(&seen)));
+                inspector.cache.clear();
             }
         }
         if verified.entries != received.entries && self.read_only.is_none() {
@@ -90,12 +87,12 @@ impl<S: Store> Library<S> {
     /// The disk fails.
     pub fn note_linked(&self, received: &ReceivedFolder) -> Result<ReceivedFolder, TransactionError> {
         let mut noted = received.clone();
-        for (path, entry) in &mut noted.entries {
-            if let Some(stamp) = &mut entry.stamp
+        for (path, entry) in received.entries.iter() {
+            if let Some(stamp) = entry.stamp
                 && let Some(seen) = stat(&self.store, &received.location.place(path))?
                 && stamp.fits(&seen.found)
             {
-                *stamp = Stamp::of(&seen);
+                noted.entries.set_stamp(path, Some(Stamp::of(&seen)));
             }
         }
         self.save_received(&noted)?;
@@ -117,9 +114,9 @@ impl<S: Store> Library<S> {
         }
         let (store, location) = (&self.store, &received.location);
         let inner: BTreeSet<String> = inner.keys().cloned().collect();
-        let own = received.entries.iter().filter(|(path, _)| inner_folder_of(&inner, path).is_none());
+        let is_own = |path: &str| inner_folder_of(&inner, path).is_none();
         let mut read_only = Vec::new();
-        for (path, _) in own.clone().filter(|(_, entry)| entry.item == Item::Folder) {
+        for path in received.entries.folders().filter(|path| is_own(path)) {
             if let Some(Status { found, mode: Some(mode), .. }) = stat(store, &location.place(path))?
                 && found.kind == Kind::Dir
                 && mode & 0o700 != 0o700
@@ -130,7 +127,10 @@ impl<S: Store> Library<S> {
         }
         let cache = &mut HashCache::default();
         let mut inspector = Inspector { store, location, earlier: Some(received), cache, progress: &mut |_| true };
-        for (path, entry) in own.rev() {
+        let files = received.entries.iter().filter(|(_, entry)| entry.item != Item::Folder);
+        let folders = received.entries.folders().rev().map(|path| (path, Entry::new(Item::Folder, None)));
+        for (path, entry) in files.chain(folders).filter(|(path, _)| is_own(path)) {
+            inspector.cache.clear();
             let place = location.place(path);
             let Some(seen) = stat(store, &place)? else { continue };
             if !inspector.surely_holds(path, &seen, &entry.item)? {
@@ -138,7 +138,7 @@ impl<S: Store> Library<S> {
             }
             if seen.found.kind != Kind::Dir {
                 store.remove_file(&place)?;
-            } else if store.list(&place)?.is_empty() {
+            } else if store.is_empty(&place)? {
                 match store.remove_dir(&place) {
                     // A mount point is the user's.
                     Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => {}

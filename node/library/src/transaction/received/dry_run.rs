@@ -146,7 +146,7 @@ impl<'a, S: Store> DryRun<'a, S> {
     }
 
     fn put(&mut self, path: &'a str, replaces: &Replaces) -> Result<(), StoreError> {
-        let wanted = &self.update.tree.wanted[path];
+        let wanted = &self.update.tree.at(path);
         if self.update.tree.first_name(path, wanted).is_some_and(|first| self.results.failed.contains(first)) {
             return Err(fault(path, LINK_FAULT));
         }

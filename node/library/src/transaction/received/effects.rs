@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{FolderLocation, plan::Steps, tree::Tree};
 use crate::{
     changes::{Change, Changes, Item},
+    shared::SharedStr,
     store::{StoreError, parent},
     transaction::Listing,
 };
@@ -80,7 +81,7 @@ impl Effects {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Planned {
     pub(super) change: Change,
-    pub(super) path: String,
+    pub(super) path: SharedStr,
     pub(super) is_folder: bool,
 }
 
@@ -173,7 +174,7 @@ impl StepResults {
     /// Whether the `planned` change takes place.
     pub(super) fn happens(&self, planned: &Planned) -> bool {
         let hindered = if planned.change == Change::Removed { &self.unremoved } else { &self.failed };
-        !hindered.contains(&planned.path)
+        !hindered.contains(planned.path.as_str())
     }
 
     /// Counts those of the `planned` changes that take place. `kept` is the number of files that stay although the source

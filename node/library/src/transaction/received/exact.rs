@@ -3,7 +3,7 @@
 //!
 //! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Entry, TransactionError, inner_folder_of, plan::Planner, removals::is_spared, survey::stat};
 use crate::{
@@ -20,8 +20,6 @@ struct Search<'a> {
     source: &'a str,
     /// The paths whose removal is planned already.
     planned: BTreeSet<String>,
-    /// The paths of the transfer, by their folded forms.
-    folded: BTreeMap<String, &'a str>,
 }
 
 impl<S: Store> Planner<'_, S> {
@@ -32,13 +30,9 @@ impl<S: Store> Planner<'_, S> {
             return Ok(());
         }
         self.steps.is_exact = true;
-        let (tree, top) = (self.tree, self.inspector.location.path(source).unwrap_or_default());
-        let Some(seen) = self.seen.get(top).copied() else { return Ok(()) };
-        let search = Search {
-            source,
-            planned: self.steps.removals.iter().map(|(path, _)| path.clone()).collect(),
-            folded: tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect(),
-        };
+        let top = self.inspector.location.path(source).unwrap_or_default();
+        let Some(seen) = self.seen.get(top) else { return Ok(()) };
+        let search = Search { source, planned: self.steps.removals.iter().map(|(path, _)| path.clone()).collect() };
         self.search(&search, top, &seen)?;
         self.steps.removals.sort_by(|(one, _), (other, _)| other.cmp(one));
         Ok(())
@@ -47,7 +41,7 @@ impl<S: Store> Planner<'_, S> {
     /// Plans the removals at and below `path`, where `seen` is. Returns whether `path` itself is removed.
     fn search(&mut self, search: &Search<'_>, path: &str, seen: &Status) -> Result<bool, TransactionError> {
         let is_folder = seen.found.kind == Kind::Dir;
-        let is_wanted = self.tree.wanted.get(path).map(|wanted| (wanted.item == Item::Folder) == is_folder);
+        let is_wanted = self.tree.get(path).map(|wanted| (wanted.item == Item::Folder) == is_folder);
         // The update itself removes the hidden files of a former package.
         let is_marker = self.steps.has_markers && parent(path).is_empty() && is_taken(path);
         if is_wanted.is_none()
@@ -58,7 +52,7 @@ impl<S: Store> Planner<'_, S> {
             return Ok(false);
         }
         let is_emptied = !is_folder || self.search_folder(search, path)?;
-        if is_wanted == Some(true) || !is_emptied || self.entries.contains_key(path) {
+        if is_wanted == Some(true) || !is_emptied || self.entries.contains(path) {
             return Ok(false);
         }
         if !search.planned.contains(path) {
@@ -79,22 +73,24 @@ impl<S: Store> Planner<'_, S> {
         let names = match store.list(&place) {
             Ok(names) => names,
             // Its removal fails, and says why.
-            Err(_) if !self.tree.wanted.contains_key(path) => return Ok(true),
+            Err(_) if !self.tree.contains(path) => return Ok(true),
             Err(error) => return Err(error.into()),
         };
         let listed: BTreeSet<String> = names.iter().map(|entry| path_of(path, &entry.name)).collect();
+        let unknown = listed.iter().map(String::as_str).filter(|inner| !self.tree.contains(inner));
+        let folded = self.tree.spellings(&path_of(path, ""), unknown);
         let mut is_emptied = true;
         for mut inner in listed.iter().map(String::as_str) {
             // A disk that ignores case lists a sent path under the spelling that it had first.
-            if let Some(sent) = search.folded.get(&fold(inner))
+            if let Some(sent) = folded.get(&fold(inner))
                 && parent(sent) == path
-                && !listed.contains(*sent)
-                && self.seen.contains_key(sent)
+                && !listed.contains(sent)
+                && self.seen.contains(sent)
             {
                 inner = sent;
             }
             let seen = match self.seen.get(inner) {
-                Some(seen) => Some(*seen),
+                Some(seen) => Some(seen),
                 None => stat(store, &self.inspector.location.place(inner))?,
             };
             if let Some(seen) = seen {
@@ -113,7 +109,7 @@ impl<S: Store> Planner<'_, S> {
         let item = if seen.found.kind == Kind::Dir { Item::Folder } else { Item::Link(String::new()) };
         self.push_removal(path, Entry::new(item, None));
         self.steps.unsent.insert(path.to_owned());
-        if !self.seen.contains_key(path) {
+        if !self.seen.contains(path) {
             self.unsent_seen.insert(path.to_owned(), *seen);
         }
         Ok(())

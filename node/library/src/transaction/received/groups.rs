@@ -16,21 +16,21 @@ impl<S: Store> Planner<'_, S> {
     pub(super) fn plan_groups(&mut self) -> Listing {
         let (mut groups, mut closed) = (Vec::new(), Listing::default());
         for (path, _) in &self.steps.puts {
-            let wanted = &self.tree.wanted[path];
+            let wanted = &self.tree.at(path);
             let is_link = matches!(wanted.item, Item::Link(_)) || self.tree.first_name(path, wanted).is_some();
             let folder = self.folder_above(path);
             // Another user's file has that user's default group, which nobody has chosen for it, so it is not kept.
-            let model = match self.seen.get(path.as_str()) {
+            let model = match self.seen.get(path) {
                 _ if is_link => None,
                 Some(old) if old.found.kind == Kind::File && old.is_own && wanted.file.is_some() => Some(old),
-                _ => folder.and_then(|folder| self.seen.get(folder)),
+                _ => folder.and_then(|folder| self.seen.folder(folder).copied()),
             };
             let group = model.and_then(|model| model.group);
             if let (Some(group), Some(folder)) = (group, folder)
                 && wanted.permissions.applied_to(0o644) & 0o044 == 0o040
                 && !self.inspector.store.can_give_group(&self.inspector.location.place(folder), group)
             {
-                closed.push(path.clone());
+                closed.push(path.to_string());
             }
             groups.push(group);
         }
@@ -42,7 +42,7 @@ impl<S: Store> Planner<'_, S> {
     fn folder_above<'p>(&self, mut path: &'p str) -> Option<&'p str> {
         while !path.is_empty() {
             path = parent(path);
-            if self.seen.get(path).is_some_and(|seen| seen.found.kind == Kind::Dir) {
+            if self.seen.folder(path).is_some() {
                 return Some(path);
             }
         }

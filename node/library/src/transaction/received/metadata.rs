@@ -2,18 +2,19 @@
 //!
 //! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter};
 
 use super::{
-    Stamp,
+    ReceivedFolder, Stamp,
     apply::{MODE_FAULT, Run, fault},
     plan::Steps,
-    survey::{is_folder_at, stat_all},
+    seen::stat_all,
+    survey::is_folder_at,
     tree::{Permissions, Wanted},
 };
 use crate::{
     changes::Item,
-    store::{Kind, Status, Store, StoreError},
+    store::{Kind, SYNC_BATCH, Status, Store, StoreError},
     transaction::modified_ns,
 };
 
@@ -21,32 +22,34 @@ impl<S: Store> Run<'_, S> {
     /// Sets the modes and dates of what `steps` have put or touch, and of all folders and links.
     pub(super) fn settle(&mut self, steps: &Steps) -> Result<(), StoreError> {
         let tree = self.tree;
-        let mut paths: Vec<&str> =
-            steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).map(|it| &**it).collect();
-        paths.retain(|path| tree.wanted[*path].file.is_some());
+        let groups = steps.groups.iter().copied().chain(iter::repeat(None));
+        let puts = steps.puts.iter().map(|(path, _)| path.as_str()).zip(groups);
+        let is_file = |path: &str| tree.at(path).file.is_some();
+        let files = puts.clone().chain(steps.touched.iter().map(|path| (path.as_str(), None)));
         // A folder comes after its contents, since its new mode may lock the node out.
-        let others = tree.wanted.iter().rev().filter(|(_, wanted)| wanted.file.is_none());
-        paths.extend(others.map(|(path, _)| path.as_str()));
-        paths.retain(|path| !self.results.failed.contains(*path));
+        let others = tree.others.iter().rev().filter(|(_, wanted)| wanted.file.is_none());
+        let groups: BTreeMap<&str, Option<u32>> =
+            puts.filter(|(path, group)| group.is_some() && !is_file(path)).collect();
+        let others = others.map(|(path, _)| (path.as_str(), groups.get(path.as_str()).copied().flatten()));
+        let (location, failed) = (self.received.location.clone(), self.results.failed.clone());
+        let paths = files.filter(|(path, _)| is_file(path)).chain(others).filter(|(path, _)| !failed.contains(*path));
         for (path, _, before) in steps.opened.iter().rev() {
-            let is_exact =
-                tree.wanted.get(path).is_some_and(|wanted| matches!(wanted.permissions, Permissions::Exact(_)));
+            let is_exact = tree.get(path).is_some_and(|wanted| matches!(wanted.permissions, Permissions::Exact(_)));
             let place = self.received.location.place(path);
             if !is_exact && is_folder_at(self.store, &place)? {
                 let restored = self.store.set_mode(&place, *before);
                 self.results.note(path, restored);
             }
         }
-        let groups: BTreeMap<&str, u32> =
-            steps.puts.iter().zip(&steps.groups).filter_map(|((path, _), group)| Some((&**path, (*group)?))).collect();
         let mut changed = Vec::new();
-        for (path, seen) in paths.iter().zip(stat_all(self.store, &self.received.location, &paths)?) {
-            let wanted = &tree.wanted[*path];
+        for looked in stat_all(self.store, &location, paths)? {
+            let (path, group, seen) = looked?;
+            let wanted = &tree.at(path);
             let permissions =
                 if path.is_empty() { steps.top_rights.unwrap_or(wanted.permissions) } else { wanted.permissions };
             match self.check(path, wanted, seen) {
                 Some(seen) => {
-                    if let Some(&group) = groups.get(*path)
+                    if let Some(group) = group
                         && seen.group != Some(group)
                     {
                         let place = self.received.location.place(path);
@@ -61,6 +64,9 @@ impl<S: Store> Run<'_, S> {
                 None if self.again => {}
                 None => drop(self.results.note(path, Err(fault(path, "it has changed while it was put in place")))),
             }
+            if changed.len() >= SYNC_BATCH {
+                let _ = self.store.sync_all(&std::mem::take(&mut changed));
+            }
         }
         // The node may no longer be allowed to open some of them. The next transfer sets what a crash has undone.
         let _ = self.store.sync_all(&changed);
@@ -70,20 +76,19 @@ impl<S: Store> Run<'_, S> {
     /// Notes the new ctimes of the files that the steps have touched under any of their names. After a crash, these may
     /// hide a user's edit, so the next transfer reads the files.
     fn restamp(&mut self) -> Result<(), StoreError> {
-        let (mut paths, mut stamps) = (Vec::new(), Vec::new());
-        for (path, entry) in &mut self.received.entries {
-            if let Some(stamp) = &mut entry.stamp
-                && stamp.inode() != 0
-                && self.changed_inodes.contains(&stamp.inode())
-            {
-                paths.push(path.as_str());
-                stamps.push(stamp);
-            }
+        if self.changed_inodes.is_empty() {
+            return Ok(());
         }
-        for (stamp, seen) in stamps.into_iter().zip(stat_all(self.store, &self.received.location, &paths)?) {
+        let (ReceivedFolder { location, entries, names, .. }, inodes) = (&mut self.received, &self.changed_inodes);
+        let is_touched = |stamp: Stamp| stamp.inode() != 0 && inodes.contains(&stamp.inode());
+        let touched = entries.iter().filter(|(_, entry)| entry.stamp.is_some_and(is_touched));
+        let paths: Vec<_> = touched.map(|(path, _)| names.share(path)).collect();
+        for looked in stat_all(self.store, location, paths.iter().map(|path| (path.as_str(), ())))? {
+            let (path, (), seen) = looked?;
+            let Some(stamp) = entries.get(path).and_then(|entry| entry.stamp) else { continue };
             match seen {
-                _ if self.again => *stamp = stamp.unverified(),
-                Some(seen) if stamp.fits(&seen.found) => *stamp = Stamp::of(&seen),
+                _ if self.again => entries.set_stamp(path, Some(stamp.unverified())),
+                Some(seen) if stamp.fits(&seen.found) => entries.set_stamp(path, Some(Stamp::of(&seen))),
                 _ => {}
             }
         }
@@ -93,8 +98,8 @@ impl<S: Store> Run<'_, S> {
     /// Returns `seen` if that is still what the update has left at `path`. Otherwise the record no longer counts the file
     /// as verified.
     fn check(&mut self, path: &str, wanted: &Wanted, seen: Option<Status>) -> Option<Status> {
-        let entry = self.received.entries.get_mut(path)?;
-        let planned = entry.stamp.take();
+        let planned = self.received.entries.get(path)?.stamp;
+        self.received.entries.set_stamp(path, None);
         let status = seen?;
         let found = status.found;
         let is_it = match (&wanted.item, planned) {
@@ -107,7 +112,7 @@ impl<S: Store> Run<'_, S> {
             (Item::File(..), None) => false,
         };
         if is_it && wanted.file.is_some() {
-            entry.stamp = Some(Stamp::of(&status));
+            self.received.entries.set_stamp(path, Some(Stamp::of(&status)));
             if self.again || self.tree.first_name(path, wanted).is_some() {
                 self.changed_inodes.insert(found.inode);
             }
@@ -129,8 +134,8 @@ impl<S: Store> Run<'_, S> {
         {
             store.set_time(&place, time);
             self.changed_inodes.insert(found.inode);
-            if let (Some(entry), Some(_)) = (self.received.entries.get_mut(path), wanted.file) {
-                entry.stamp = store.status(&place)?.as_ref().map(Stamp::of);
+            if wanted.file.is_some() {
+                self.received.entries.set_stamp(path, store.status(&place)?.as_ref().map(Stamp::of));
             }
         }
         let Some(mode) = mode else { return Ok(()) };

@@ -17,44 +17,52 @@ mod apply;
 mod audit;
 mod dry_run;
 mod effects;
+mod entries;
 mod exact;
 mod groups;
 mod metadata;
 mod moves;
+mod names;
 mod old_copies;
 mod parts;
 mod plan;
 mod removals;
 mod removing;
+mod seen;
 mod similarity;
 pub(super) mod staging;
 mod survey;
 mod switches;
 pub(super) mod tree;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read, Write},
+};
 
-use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 
+pub(super) use self::entries::Entries;
+use self::names::Names;
 pub use self::{
     apply::Applied,
     effects::Effects,
     old_copies::old_name,
     parts::InnerFolders,
     plan::{FreedSpace, Update},
-    survey::{HashCache, Unfetched},
+    survey::{FoundFiles, HashCache, Unfetched},
     tree::FolderLocation,
 };
 use super::{Library, OWN_DIR, Receipt, TransactionError, inventory::modified_ns};
 use crate::{
+    cbor::{self, Major},
     changes::Item,
     link_list::LINK_LIST,
     manifest::FileEntry,
     options::TransferOptions,
     store::{
-        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree,
-        replace_file,
+        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_with, remove_tree,
+        replace_with,
     },
     version_file::VERSION_FILE,
 };
@@ -63,8 +71,6 @@ use crate::{
 const RECORDS_DIR: &str = ".banyan/sent";
 /// Where the last damaged record is set aside.
 const RECORD_DAMAGED: &str = ".banyan/sent.damaged";
-/// Size limit of a record and of a plan.
-const RECORD_BYTES_MAX: u64 = 8 * crate::manifest::MANIFEST_BYTES_MAX as u64;
 
 /// The record of a received folder.
 #[derive(Debug, Clone)]
@@ -80,9 +86,9 @@ pub struct ReceivedFolder {
     pub begun_ms: i64,
     pub(super) made: GeneratedFiles,
     /// What transfers have put here, by path from the top.
-    pub(super) entries: BTreeMap<String, Entry>,
+    pub(super) entries: Entries,
     /// For each file of the manifest, its primary path from the top. Its other paths are hard links.
-    pub(super) names: Vec<Option<String>>,
+    pub(super) names: Names,
     /// Whether the disk stores modes.
     pub(super) has_modes: bool,
     /// Whether the folder is still a package, and this record was made from its hidden files.
@@ -119,22 +125,6 @@ struct StoredEntry(Item, Option<Stamp>, bool, #[serde(default)] bool);
 /// The size, modification time, inode number and ctime by which a change is noticed. An inode or ctime of 0 is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Stamp(pub(super) u64, pub(super) i64, pub(super) u64, #[serde(default)] pub(super) i64);
-
-/// A [`ReceivedFolder`] as it is encoded.
-#[derive(Serialize, Deserialize)]
-struct Stored<Entries> {
-    #[serde(rename = "site")]
-    location: FolderLocation,
-    receipt: ByteBuf,
-    made: GeneratedFiles,
-    entries: Entries,
-    has_modes: bool,
-    #[serde(default)]
-    #[serde(rename = "wishes")]
-    options: TransferOptions,
-    #[serde(default)]
-    begun_ms: i64,
-}
 
 impl From<StoredEntry> for Entry {
     fn from(StoredEntry(item, stamp, is_leftover, _): StoredEntry) -> Self {
@@ -201,40 +191,61 @@ impl ReceivedFolder {
     /// The path in the store of the manifest's file with the index `file`.
     #[must_use]
     pub fn place_of(&self, file: usize) -> Option<String> {
-        Some(self.location.place(self.names.get(file)?.as_ref()?))
+        Some(self.location.place(self.names.get(file)?))
     }
 
     /// Whether `found` shows the manifest's file with the index `file` with the size and date that it has arrived with.
     #[must_use]
     pub fn is_unchanged(&self, file: usize, found: &Metadata) -> bool {
-        let Some(Some(name)) = self.names.get(file) else { return false };
-        let Some(entry) = self.entries.get(name) else { return false };
-        let sent = &self.receipt.manifest.files()[file];
-        entry.item == Item::File(sent.size, sent.root) && entry.stamp.is_some_and(|stamp| stamp.fits(found))
+        let Some(entry) = self.names.get(file).and_then(|name| self.entries.get(name)) else { return false };
+        entry.item == self.names.item(file) && entry.stamp.is_some_and(|stamp| stamp.fits(found))
     }
 
     /// Whether a transfer has put something at `path`, which begins at the received folder's top.
     #[must_use]
     pub fn has(&self, path: &str) -> bool {
-        self.entries.contains_key(path)
+        self.entries.contains(path)
     }
 
-    fn encode(&self) -> Vec<u8> {
-        crate::cbor::encode(&Stored {
-            location: self.location.clone(),
-            receipt: self.receipt.encode().into(),
-            made: self.made.clone(),
-            entries: &self.entries,
-            has_modes: self.has_modes,
-            options: self.options.clone(),
-            begun_ms: self.begun_ms,
-        })
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        cbor::write_head(out, Major::Map, 7)?;
+        cbor::write_field(out, "site", &self.location)?;
+        cbor::write(out, "receipt")?;
+        self.receipt.write(out, true)?;
+        cbor::write_field(out, "made", &self.made)?;
+        cbor::write(out, "entries")?;
+        cbor::write_head(out, Major::Map, self.entries.len() as u64)?;
+        for (path, entry) in self.entries.iter() {
+            cbor::write_field(out, path, &entry)?;
+        }
+        cbor::write_field(out, "has_modes", &self.has_modes)?;
+        cbor::write_field(out, "wishes", &self.options)?;
+        cbor::write_field(out, "begun_ms", &self.begun_ms)
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { location, receipt, made, entries, has_modes, options, begun_ms } =
-            ciborium::from_reader(bytes).ok()?;
-        let receipt = Receipt::decode(&receipt)?;
+    /// Reads a record. `None` if it is damaged. Every version has written the entries after the location and the receipt.
+    fn read(input: &mut dyn Read) -> Option<Self> {
+        let (mut location, mut receipt) = (None::<FolderLocation>, None::<Receipt>);
+        let (mut made, mut entries, mut has_modes) = (None, None, None);
+        let (mut options, mut begun_ms) = (TransferOptions::default(), 0);
+        cbor::read_map(input, |key, input| {
+            match key {
+                "site" => location = Some(cbor::read(input)?),
+                "receipt" => receipt = Some(cbor::read_nested(input, Receipt::read)?),
+                "made" => made = Some(cbor::read(input)?),
+                "entries" => {
+                    let names = Names::new(&receipt.as_ref()?.manifest, &location.as_ref()?.inner);
+                    let entries = entries.insert(Entries::new(names));
+                    cbor::read_map(input, |path, input| cbor::read(input).map(|entry| entries.insert(path, entry)))?;
+                }
+                "has_modes" => has_modes = Some(cbor::read(input)?),
+                "wishes" => options = cbor::read(input)?,
+                "begun_ms" => begun_ms = cbor::read(input)?,
+                _ => IgnoredAny = cbor::read(input)?,
+            }
+            Some(())
+        })?;
+        let (location, receipt, made, entries, has_modes) = (location?, receipt?, made?, entries?, has_modes?);
         let names = tree::build(&location, &receipt, &made)?.names;
         Some(Self { location, receipt, options, begun_ms, made, entries, names, has_modes, is_former: false })
     }
@@ -269,9 +280,8 @@ impl<S: Store> Library<S> {
         let mut received_folders = Vec::new();
         for record in records {
             let path = path_of(RECORDS_DIR, &record.name);
-            let bytes = read_all(&self.store, &path, RECORD_BYTES_MAX)?.unwrap_or_default();
-            let Some(mut received) = ReceivedFolder::decode(&bytes).filter(|it| record_path(&it.location.top) == path)
-            else {
+            let read = read_with(&self.store, &path, ReceivedFolder::read)?.flatten();
+            let Some(mut received) = read.filter(|it| record_path(&it.location.top) == path) else {
                 // A temporary file is no record, and the other records are needed also if this one cannot be moved.
                 if self.read_only.is_none() && !record.name.ends_with(".tmp") {
                     let _ = self.store.rename(&path, RECORD_DAMAGED);
@@ -304,7 +314,7 @@ impl<S: Store> Library<S> {
         // The folder names the files of private folders.
         self.store.restrict(RECORDS_DIR, 0o700)?;
         self.store.sync_dir(OWN_DIR)?;
-        replace_file(&self.store, &record_path(&received.location.top), &received.encode())?;
+        replace_with(&self.store, &record_path(&received.location.top), |out| received.write(out))?;
         self.date_record(received);
         Ok(())
     }

@@ -6,16 +6,16 @@
 //! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
 //! A *stamp* is a file's size, times and inode number, by which a change is noticed without reading the file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{
-    FolderLocation, InnerFolders, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
+    FolderLocation, FoundFiles, InnerFolders, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
     apply::write_copy,
     inner_folder_of,
     removals::is_spared,
     similarity::users_files,
     survey::{Inspector, nearest_folder, stat},
-    tree::Permissions,
+    tree::{Permissions, Tree},
 };
 use crate::{
     attributes::Attributes,
@@ -42,37 +42,35 @@ pub(super) struct Move {
 }
 
 impl<S: Store> Inspector<'_, S> {
-    /// Adds to `found` the files of the transfer with `receipt` that have moved, each with its present place in the store.
+    /// Adds to `found` the files of the transfer with `receipt` and `tree` that have moved.
     pub(super) fn find_moved(
         &mut self,
         inner: &InnerFolders,
-        receipt: &Receipt,
-        found: &mut BTreeMap<usize, String>,
+        (receipt, tree): (&Receipt, &Tree),
+        found: &mut FoundFiles,
     ) -> Result<(), TransactionError> {
         let (location, manifest) = (self.location, &receipt.manifest);
         let (Some(earlier), Some(attributes)) = (self.earlier, &receipt.attributes) else { return Ok(()) };
-        let mut lacking: BTreeMap<Item, Vec<usize>> = BTreeMap::new();
-        for index in users_files(manifest).filter(|file| !found.contains_key(file)) {
-            let file = &manifest.files()[index];
-            if file.size > 0 {
-                lacking.entry(Item::File(file.size, file.root)).or_default().push(index);
-            }
-        }
+        let files = manifest.files();
+        let lacking = users_files(manifest).filter(|file| !found.contains(*file) && files[*file].size > 0);
+        let mut lacking: BTreeSet<_> = lacking.map(|file| (&files[file].root, file)).collect();
         if lacking.is_empty() {
             return Ok(());
         }
-        let staying: BTreeSet<String> = found.values().cloned().collect();
+        let in_place = found.clone();
+        let is_staying = in_place.lies_at(tree);
         let inner: BTreeSet<String> = inner.keys().cloned().collect();
-        for (path, entry) in &earlier.entries {
-            let Some(files) = lacking.get_mut(&entry.item) else { continue };
-            let Some(&file) = files.last() else { continue };
-            let place = location.place(path);
-            if staying.contains(&place)
+        for (path, entry) in earlier.entries.iter() {
+            let Item::File(size, hash) = &entry.item else { continue };
+            let Some(&(_, file)) = lacking.range((hash, 0)..(hash, usize::MAX)).next_back() else { continue };
+            if files[file].size != *size
+                || is_staying(path)
                 || inner_folder_of(&inner, path).is_some()
                 || !seems_to_leave(location, path, manifest, attributes)
             {
                 continue;
             }
+            let place = location.place(path);
             // A disk without inode numbers has no hard links. Other hard links to the file must not get its new mode and
             // time, and the node could set neither on another user's file.
             let Some(seen) = stat(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked && it.is_own)
@@ -84,8 +82,8 @@ impl<S: Store> Inspector<'_, S> {
             if self.store.inherits_alike(parent(&place), nearest_folder(self.store, parent(&to))?)
                 && self.surely_holds(path, &seen, &entry.item)?
             {
-                found.insert(file, place);
-                files.pop();
+                found.insert_elsewhere(file, path);
+                lacking.remove(&(&files[file].root, file));
             }
         }
         Ok(())

@@ -77,7 +77,7 @@ fn first_free<S: Store>(
     let mut number = first;
     loop {
         let aside = numbered(place, number);
-        let is_wanted = location.within(&aside).is_some_and(|path| tree.wanted.contains_key(path));
+        let is_wanted = location.within(&aside).is_some_and(|path| tree.contains(path));
         if !is_wanted && store.metadata(&aside)?.is_none() {
             return Ok(aside);
         }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{
-    FolderLocation, GeneratedFiles, Receipt, ReceivedFolder, inner_folder_of,
+    Entries, FolderLocation, GeneratedFiles, Names, Receipt, ReceivedFolder, inner_folder_of,
     tree::{Tree, below},
 };
 use crate::{
@@ -45,9 +45,9 @@ impl ReceivedFolder {
         let top = self.location.within(place).filter(|top| self.has(top))?;
         let location = FolderLocation { top: place.to_owned(), inner: self.location.in_package(top) };
         let mut part = self.blank_at(location, self.receipt.clone());
-        for (path, entry) in &self.entries {
+        for (path, entry) in self.entries.starting_with(top) {
             if let Some(within) = below(path, top) {
-                part.entries.insert(within.to_owned(), entry.clone());
+                part.entries.insert(within, entry);
             }
         }
         Some(part)
@@ -63,13 +63,13 @@ impl ReceivedFolder {
     /// A record without entries, of the same time and disk as this one.
     fn blank_at(&self, location: FolderLocation, receipt: Receipt) -> Self {
         Self {
+            entries: Entries::new(Names::new(&receipt.manifest, &location.inner)),
+            names: Names::none(&receipt.manifest),
             location,
             receipt,
             options: TransferOptions { version: self.options.version, ..TransferOptions::default() },
             begun_ms: self.begun_ms,
             made: GeneratedFiles::default(),
-            entries: BTreeMap::new(),
-            names: Vec::new(),
             has_modes: self.has_modes,
             is_former: false,
         }
@@ -119,15 +119,14 @@ pub(super) fn join<'a>(
             Cow::Owned(received.blank_at(location.clone(), Receipt { attributes: None, ..received.receipt.clone() }))
         });
         let entries = &mut record.to_mut().entries;
-        let outdated = entries.range(inside.clone()..).map(|(path, _)| path).take_while(|it| it.starts_with(&inside));
-        for path in outdated.cloned().collect::<Vec<_>>() {
+        for path in entries.starting_with(&inside).map(|(path, _)| path.to_owned()).collect::<Vec<_>>() {
             entries.remove(&path);
         }
-        for (within, entry) in &received.entries {
+        for (within, entry) in received.entries.iter() {
             let path = if within.is_empty() { top.clone() } else { path_of(top, within) };
             // Files that the source never had do not count as deleted there. They stay, as the user's.
-            if is_part || tree.wanted.contains_key(&path) {
-                entries.insert(path, entry.clone());
+            if is_part || tree.contains(&path) {
+                entries.insert(&path, entry);
             }
         }
         joined.taken.push(top.clone());

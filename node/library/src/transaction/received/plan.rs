@@ -12,20 +12,23 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Entry, FolderLocation, GeneratedFiles, HashCache, InnerFolders, Library, Receipt, ReceivedFolder, Stamp,
+    Entries, Entry, FolderLocation, GeneratedFiles, HashCache, InnerFolders, Library, Receipt, ReceivedFolder, Stamp,
     TransactionError, Unfetched,
     effects::{Planned, StepResults},
     moves::Move,
     parts::{Joined, join},
     removals::is_spared,
-    survey::{Inspector, is_denied, stat_all},
+    seen::Seen,
+    survey::{Inspector, is_denied},
     tree::{self, Permissions, Tree, Wanted},
 };
 use crate::{
     attributes::is_private,
     changes::{Change, Changes, Item},
+    file_set::FileSet,
     options::TransferOptions,
     repositories::is_status_cache,
+    shared::SharedStr,
     store::{Kind, Status, Store, parent},
     transaction::{Listing, modified_ns},
     unpack::UnpackError,
@@ -75,12 +78,12 @@ pub(super) struct Steps {
     #[serde(rename = "asides")]
     pub(super) backups: BTreeMap<String, String>,
     /// The paths to add or replace, each folder before its content.
-    pub(super) puts: Vec<(String, Replaces)>,
+    pub(super) puts: Vec<(SharedStr, Replaces)>,
     /// The [group](super::groups) that each of the puts is to have. Some stored plans have none: see `legacy`.
     #[serde(default)]
     pub(super) groups: Vec<Option<u32>>,
     /// The files that stay, and get another mode or date.
-    pub(super) touched: Vec<String>,
+    pub(super) touched: Vec<SharedStr>,
     /// The permissions for the top, which may be fewer than were sent.
     pub(super) top_rights: Option<Permissions>,
     /// The changes that are reported to the sender.
@@ -117,9 +120,9 @@ pub(super) struct Steps {
 pub(super) enum Replaces {
     Nothing,
     /// A file or link with the stamp of this entry.
-    This(Entry),
+    This(Box<Entry>),
     /// Any file or link. The entry stays on record if the put fails.
-    Any(Option<Entry>),
+    Any(Option<Box<Entry>>),
 }
 
 impl Steps {
@@ -129,22 +132,22 @@ impl Steps {
     }
 
     /// The paths of the puts that leave no old copy of what is there.
-    fn replacing(&self) -> impl Iterator<Item = &String> {
-        self.puts.iter().filter(|(_, replaces)| !matches!(replaces, Replaces::Nothing)).map(|(path, _)| path)
+    fn replacing(&self) -> impl Iterator<Item = &str> {
+        self.puts.iter().filter(|(_, replaces)| !matches!(replaces, Replaces::Nothing)).map(|(path, _)| path.as_str())
     }
 
     /// The puts in the order in which they are made: the folders, the new files, the new links, the changed files, the
     /// remaining hard links, and the switches. So what a changed file refers to is there before it.
-    pub(super) fn stages(&self, tree: &Tree) -> [Vec<&(String, Replaces)>; 6] {
+    pub(super) fn stages(&self, tree: &Tree) -> [Vec<&(SharedStr, Replaces)>; 6] {
         let [mut folders, mut new, mut new_links, mut changed, mut links, mut switches]: [Vec<_>; 6] =
             Default::default();
-        let replacing: BTreeSet<&str> = self.replacing().map(String::as_str).collect();
+        let replacing: BTreeSet<&str> = self.replacing().collect();
         for put @ (path, _) in &self.puts {
-            let wanted = &tree.wanted[path];
+            let wanted = &tree.at(path);
             let is_new = !replacing.contains(path.as_str());
             let stage = match (&wanted.item, tree.first_name(path, wanted)) {
                 (Item::Folder, _) => &mut folders,
-                _ if self.switches.contains(path) => &mut switches,
+                _ if self.switches.contains(path.as_str()) => &mut switches,
                 (Item::Link(_), _) => &mut new_links,
                 (_, Some(first)) if is_new && !replacing.contains(first) => &mut new_links,
                 (_, Some(_)) => &mut links,
@@ -188,13 +191,13 @@ impl Update {
     /// The space that the update frees in advance. Pinned files free none, nor do `unfetched` files that have only moved.
     #[must_use]
     pub fn gains(&self, unfetched: &Unfetched) -> FreedSpace {
-        let needed = unfetched.places();
+        let is_needed = unfetched.found.lies_at(&self.tree);
         let mut gains = FreedSpace::default();
         for (path, bytes) in &self.freed {
-            if needed.contains(self.received.location.place(path).as_str()) || self.steps.pinned.contains(path) {
+            if is_needed(path) || self.steps.pinned.contains(path) {
                 continue;
             }
-            match self.tree.wanted.get(path).map(|wanted| (&wanted.item, wanted.file)) {
+            match self.tree.get(path).map(|wanted| (wanted.item, wanted.file)) {
                 None | Some((Item::Folder, _)) => gains.removed += bytes,
                 Some((_, Some(file))) => *gains.replaced.entry(file).or_default() += bytes,
                 Some((_, None)) => {}
@@ -227,12 +230,12 @@ pub(super) struct Planner<'a, S> {
     pub(super) options: &'a TransferOptions,
     has_modes: bool,
     /// What is at each path of the transfer and of the record.
-    pub(super) seen: BTreeMap<&'a str, Status>,
+    pub(super) seen: Seen<'a>,
     /// What is at the other paths that an exact copy removes.
     pub(super) unsent_seen: BTreeMap<String, Status>,
     /// The tops of the received folders within this one that stay separate.
     pub(super) inner: &'a BTreeSet<String>,
-    pub(super) entries: BTreeMap<String, Entry>,
+    pub(super) entries: Entries,
     pub(super) steps: Steps,
     /// The files that were sent, and stay because the sender now excludes them.
     pub(super) excluded: Listing,
@@ -265,19 +268,18 @@ impl<S: Store> Library<S> {
                 is_spared(location, (&options, &source), path, is_folder)
             });
         let earlier = record.as_deref();
-        let recorded = earlier.into_iter().flat_map(|received| received.entries.keys());
-        let gone = recorded.filter(|path| !tree.wanted.contains_key(*path));
-        let paths: Vec<&str> = tree.wanted.keys().chain(gone).map(String::as_str).collect();
-        let seen = paths.iter().zip(stat_all(&self.store, location, &paths)?);
+        let recorded = earlier.into_iter().flat_map(|received| received.entries.iter().map(|(path, _)| path));
+        let paths = tree.iter().map(|(path, _)| path).chain(recorded.filter(|path| !tree.contains(path)));
+        let seen = Seen::read(&self.store, (location, &tree.names), paths)?;
         let mut planner = Planner {
             inspector: Inspector { store: &self.store, location, earlier, cache, progress },
             tree: &tree,
             options: &options,
             has_modes: earlier.is_none_or(|received| received.has_modes),
-            seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
+            seen,
             unsent_seen: BTreeMap::new(),
             inner: &separate,
-            entries: BTreeMap::new(),
+            entries: Entries::new(tree.names.clone()),
             excluded: Listing::default(),
             steps: Steps {
                 has_markers: earlier.is_some_and(|received| received.is_former),
@@ -340,14 +342,18 @@ impl<S: Store> Library<S> {
 
 /// All names of the files that are deferred.
 fn deferred_paths(tree: &Tree, unfetched: Option<&Unfetched>) -> BTreeSet<String> {
-    let Some(unfetched) = unfetched else { return BTreeSet::new() };
-    let deferred = tree.wanted.iter().filter(|(_, it)| it.file.is_some_and(|file| unfetched.deferred.contains(&file)));
-    deferred.map(|(path, _)| path.clone()).collect()
+    let Some(unfetched) = unfetched.filter(|it| !it.deferred.is_empty()) else { return BTreeSet::new() };
+    let deferred = tree.iter().filter(|(_, it)| it.file.is_some_and(|file| unfetched.deferred.contains(&file)));
+    deferred.map(|(path, _)| path.to_owned()).collect()
 }
 
 impl<S: Store> Planner<'_, S> {
     pub(super) fn count(&mut self, change: Change, path: &str, item: &Item) {
-        self.steps.planned.push(Planned { change, path: path.to_owned(), is_folder: *item == Item::Folder });
+        self.steps.planned.push(Planned {
+            change,
+            path: self.tree.names.share(path),
+            is_folder: *item == Item::Folder,
+        });
     }
 
     /// Whether the node lacks search permission on a folder above `path`. The record is then used instead of the disk:
@@ -356,16 +362,17 @@ impl<S: Store> Planner<'_, S> {
         if is_denied(self.inspector.store, &self.inspector.location.place(path)) {
             return true;
         }
-        while !path.is_empty() && !self.seen.contains_key(path) {
+        while !path.is_empty() && !self.seen.contains(path) {
             path = parent(path);
         }
-        self.seen.get(path).and_then(mode_of_folder).is_some_and(|mode| mode & 0o100 == 0)
+        self.seen.folder(path).and_then(|seen| seen.mode).is_some_and(|mode| mode & 0o100 == 0)
     }
 
     /// The rights of the top. A folder that the receiver's user has closed to others stays closed, except in an exact copy.
     fn top_rights(&self) -> Permissions {
-        let wanted = &self.tree.wanted[""];
-        let (Permissions::Exact(mode), Some(now)) = (wanted.permissions, self.seen.get("").and_then(mode_of_folder))
+        let wanted = self.tree.at("");
+        let (Permissions::Exact(mode), Some(now)) =
+            (wanted.permissions, self.seen.folder("").and_then(|seen| seen.mode))
         else {
             return wanted.permissions;
         };
@@ -389,21 +396,23 @@ impl<S: Store> Planner<'_, S> {
     ) -> Result<(), TransactionError> {
         let tree = self.tree;
         let staying = self.staying_files(unfetched)?;
-        for (path, wanted) in &tree.wanted {
+        for (path, ref wanted) in tree.iter() {
             if self.steps.deferred.contains(path) {
                 if let Some(before) = self.recorded(path).filter(|before| before.item != Item::Folder) {
-                    self.entries.insert(path.clone(), before);
+                    self.entries.insert(path, before);
                 }
                 continue;
             }
-            let seen = self.seen.get(path.as_str()).copied();
+            let seen = self.seen.get(path);
+            let primary = wanted.file.filter(|file| staying.contains(*file)).and_then(|file| tree.names.get(file));
+            let stamp = primary.and_then(|primary| self.seen.get(primary)).as_ref().map(Stamp::of);
             let is_right = match seen {
                 Some(seen) => self.inspector.holds(path, &seen, &wanted.item)?,
                 None => false,
             };
             let stays = match (wanted.file, seen) {
                 // A hard link stays only if it is the same file as the one at its primary path.
-                (Some(file), Some(seen)) => is_right && staying.get(&file) == Some(&Stamp::of(&seen)),
+                (Some(_), Some(seen)) => is_right && stamp == Some(Stamp::of(&seen)),
                 _ => is_right,
             };
             let permissions = if path.is_empty() { top_rights } else { wanted.permissions };
@@ -416,33 +425,31 @@ impl<S: Store> Planner<'_, S> {
             if !stays {
                 self.put(path, wanted, seen, is_right)?;
             } else if wanted.file.is_some() && (has_other_mode || has_other_date(wanted, seen)) {
-                self.steps.touched.push(path.clone());
+                self.steps.touched.push(tree.names.share(path));
             }
             if is_right && has_other_mode {
                 self.count(Change::Changed, path, &wanted.item);
             }
-            let stamp = wanted.file.and_then(|file| staying.get(&file).copied());
-            self.entries.insert(path.clone(), Entry::new(wanted.item.clone(), stamp));
+            self.entries.insert(path, Entry::new(wanted.item.clone(), stamp));
         }
         Ok(())
     }
 
-    /// The stamps of the files that stay at their primary paths, by their indices in the manifest.
-    fn staying_files(&mut self, unfetched: Option<&Unfetched>) -> Result<BTreeMap<usize, Stamp>, TransactionError> {
+    /// The files that stay at their primary paths.
+    fn staying_files(&mut self, unfetched: Option<&Unfetched>) -> Result<FileSet, TransactionError> {
         let tree = self.tree;
-        let mut staying = BTreeMap::new();
-        let mut inodes = BTreeSet::new();
-        for (file, name) in tree.names.iter().enumerate() {
-            let Some(name) = name else { continue };
-            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.inspector.location.place(name))) {
+        let (mut staying, mut links) = (FileSet::default(), self.seen.hard_links());
+        for (file, name) in tree.names.iter() {
+            if unfetched.is_some_and(|it| it.found.path(file, &tree.names.manifest().files()[file]) != Some(name)) {
                 continue;
             }
-            if let Some(seen) = self.seen.get(name.as_str()).copied()
-                && self.inspector.can_have(&seen, tree.wanted[name].permissions)
-                && self.inspector.holds(name, &seen, &tree.wanted[name].item)?
-                && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
+            let wanted = tree.file(file);
+            if let Some(seen) = self.seen.get(name)
+                && self.inspector.can_have(&seen, wanted.permissions)
+                && self.inspector.holds(name, &seen, &wanted.item)?
+                && links.is_first(&seen)
             {
-                staying.insert(file, Stamp::of(&seen));
+                staying.insert(file);
             } else if unfetched.is_some() {
                 return Err(TransactionError::Incomplete(1));
             }
@@ -452,25 +459,23 @@ impl<S: Store> Planner<'_, S> {
 
     /// What an earlier transfer has put at `path`.
     fn recorded(&self, path: &str) -> Option<Entry> {
-        self.inspector.earlier?.entries.get(path).cloned()
+        self.inspector.earlier?.entries.get(path)
     }
 
     /// Plans to take the files that were found under other paths from there.
     fn plan_moves(&mut self, unfetched: Option<&Unfetched>) -> Result<Vec<Move>, TransactionError> {
-        let (location, tree) = (self.inspector.location, self.tree);
-        let steps = &self.steps;
-        let removed = steps.removals.iter().map(|(path, _)| path);
-        let leaving: BTreeSet<&String> = removed.chain(steps.replacing()).chain(&steps.deferred).collect();
+        let (tree, steps) = (self.tree, &self.steps);
+        let removed = steps.removals.iter().map(|(path, _)| path).chain(&steps.deferred);
+        let leaving: BTreeSet<&str> = removed.map(String::as_str).chain(steps.replacing()).collect();
         let mut moves = Vec::new();
-        for (&file, place) in unfetched.into_iter().flat_map(|it| &it.found) {
-            let (Some(Some(name)), Some(from)) = (tree.names.get(file), location.within(place)) else { continue };
-            if name == from {
+        for (&file, from) in unfetched.into_iter().flat_map(|it| &it.found.elsewhere) {
+            if tree.names.get(file).is_none_or(|name| name == from) {
                 continue;
             }
-            let (wanted, from) = (&tree.wanted[name], from.to_owned());
-            match self.seen.get(from.as_str()) {
+            let (wanted, from) = (tree.file(file), from.clone());
+            match &self.seen.get(&from) {
                 Some(seen) if self.inspector.surely_holds(&from, seen, &wanted.item)? => {
-                    let is_leaving = leaving.contains(&from);
+                    let is_leaving = leaving.contains(from.as_str());
                     moves.push(Move {
                         file,
                         from,
@@ -488,12 +493,12 @@ impl<S: Store> Planner<'_, S> {
     /// The space that each removed or replaced file frees. One with other hard links may free none.
     fn freed(&self) -> BTreeMap<String, u64> {
         let mut freed = BTreeMap::new();
-        for path in self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.replacing()) {
-            if let Some(seen) = self.seen.get(path.as_str()).or_else(|| self.unsent_seen.get(path))
+        for path in self.steps.removals.iter().map(|(path, _)| path.as_str()).chain(self.steps.replacing()) {
+            if let Some(seen) = self.seen.get(path).or_else(|| self.unsent_seen.get(path).copied())
                 && seen.found.kind == Kind::File
                 && !seen.is_linked
             {
-                freed.insert(path.clone(), seen.stored_bytes);
+                freed.insert(path.to_owned(), seen.stored_bytes);
             }
         }
         freed
@@ -509,7 +514,7 @@ impl<S: Store> Planner<'_, S> {
     ) -> Result<(), TransactionError> {
         let before = self.recorded(path);
         let is_folder = wanted.item == Item::Folder;
-        let replacing = |item: &Item, stamp| Replaces::This(Entry::new(item.clone(), stamp));
+        let replacing = |item: &Item, stamp| Replaces::This(Box::new(Entry::new(item.clone(), stamp)));
         let (change, mut replaces) = match (seen, &before) {
             (None, Some(before)) if self.is_hidden(path) && is_folder == (before.item == Item::Folder) => {
                 let change = if before.item == wanted.item { None } else { Some(Change::Changed) };
@@ -532,18 +537,17 @@ impl<S: Store> Planner<'_, S> {
         if let Some(change) = change {
             self.count(change, path, &wanted.item);
         }
-        if (self.options.overwrite || self.options.exact || is_status_cache(path)) && !is_folder && seen.is_some() {
-            replaces = Replaces::Any(before);
+        if seen.is_some() && !is_folder && (self.options.overwrite || self.options.exact || is_status_cache(path)) {
+            replaces = Replaces::Any(before.map(Box::new));
         }
-        self.steps.puts.push((path.to_owned(), replaces));
+        self.steps.puts.push((self.tree.names.share(path), replaces));
         Ok(())
     }
 
     /// Plans to make the read-only folders that change writable, and to restrict private folders before new files lie in them.
     fn plan_openings(&mut self) {
-        let paths =
-            self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.puts.iter().map(|(path, _)| path));
-        let mut changing: BTreeSet<&str> = paths.map(|path| parent(path)).collect();
+        let mut changing: BTreeSet<&str> = self.steps.removals.iter().map(|(path, _)| parent(path)).collect();
+        changing.extend(self.steps.puts.iter().map(|(path, _)| parent(path)));
         if self.steps.has_markers {
             changing.insert("");
         }
@@ -551,9 +555,9 @@ impl<S: Store> Planner<'_, S> {
             return;
         }
         let unsent = self.unsent_seen.iter().map(|(path, seen)| (path.as_str(), seen));
-        for (path, seen) in self.seen.iter().map(|(path, seen)| (*path, seen)).chain(unsent) {
+        for (path, seen) in self.seen.folders().chain(unsent) {
             let Some(before) = mode_of_folder(seen) else { continue };
-            let mut mode = match self.tree.wanted.get(path) {
+            let mut mode = match self.tree.get(path) {
                 Some(wanted) if wanted.item == Item::Folder => {
                     before & (wanted.permissions.applied_to(before) | !0o077)
                 }

@@ -33,25 +33,25 @@ impl<S: Store> Planner<'_, S> {
             && received.options.excludes != self.options.excludes
             && self.options.skipped.is_empty();
         let (mut lost, mut spared) = (Vec::new(), Vec::new());
-        for (path, entry) in &received.entries {
+        for (path, entry) in received.entries.iter() {
             let is_folder = entry.item == Item::Folder;
-            let coming = self.tree.wanted.get(path);
-            if coming.is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder)
+            let coming = self.tree.get(path);
+            if coming.as_ref().is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder)
                 || inner_folder_of(self.inner, path).is_some()
-                || !self.is_there(path, entry)
+                || !self.is_there(path, &entry)
             {
                 continue;
             }
             if coming.is_none()
                 && (is_repair || is_spared(self.inspector.location, (self.options, &source), path, is_folder))
             {
-                self.entries.insert(path.clone(), entry.clone());
-                spared.push(path.as_str());
+                self.entries.insert(path, entry.clone());
+                spared.push(path);
                 if is_newly_excluded && !is_folder {
-                    self.excluded.push(path.clone());
+                    self.excluded.push(path.to_owned());
                 }
             } else if attributes.removal() == Removal::Never {
-                self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
+                self.entries.insert(path, Entry { is_leftover: true, ..entry });
                 // A file in the way of a put is reported as an old copy instead. Otherwise the count would depend on
                 // whether the update is applied at once or in batches.
                 if !is_folder && self.tree.displacer(path).is_none() {
@@ -63,32 +63,29 @@ impl<S: Store> Planner<'_, S> {
         }
         // The folders above an inner received folder or a spared path stay on record, to be removed once they are empty.
         let mut occupied = folders_of(spared);
-        occupied.retain(|folder| !self.tree.wanted.contains_key(*folder));
+        occupied.retain(|folder| !self.tree.contains(folder));
         occupied.extend(folders_of(self.inner.iter().map(String::as_str)));
-        for (path, entry) in lost.extract_if(.., |(path, _)| occupied.contains(path.as_str())) {
-            self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
+        for (path, entry) in lost.extract_if(.., |(path, _)| occupied.contains(path)) {
+            self.entries.insert(path, Entry { is_leftover: true, ..entry });
         }
         self.plan_lost(lost)
     }
 
     /// Plans to remove those of the `lost` entries, which the source no longer has, that are unchanged. They are sorted by path.
-    fn plan_lost(&mut self, lost: Vec<(&String, &Entry)>) -> Result<(), TransactionError> {
-        if lost.is_empty() {
-            return Ok(());
-        }
+    fn plan_lost(&mut self, lost: Vec<(&str, Entry)>) -> Result<(), TransactionError> {
         // A file that seems deleted may have been moved to, or replaced by, a path that the sender could not read.
         let must_wait = self.options.unread().next().is_some();
-        let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
+        let folded = self.tree.spellings("", lost.iter().map(|(path, _)| *path));
         for (path, entry) in lost.into_iter().rev() {
-            if self.is_edited(path, entry)? || self.is_respelt(path, &folded)? {
+            if self.is_edited(path, &entry)? || self.is_respelt(path, &folded)? {
                 continue;
             }
             if must_wait {
-                self.entries.insert(path.clone(), entry.clone());
+                self.entries.insert(path, entry.clone());
                 self.steps.kept += u32::from(entry.item != Item::Folder);
                 self.steps.postpones = true;
             } else {
-                self.plan_removal(path, entry.clone())?;
+                self.plan_removal(path, entry)?;
             }
         }
         Ok(())
@@ -104,12 +101,12 @@ impl<S: Store> Planner<'_, S> {
 
     /// Whether `entry` was changed at the receiver. It is the user's then, and is never removed.
     fn is_edited(&mut self, path: &str, entry: &Entry) -> Result<bool, TransactionError> {
-        let Some(seen) = self.seen.get(path).copied() else { return Ok(false) };
+        let Some(seen) = self.seen.get(path) else { return Ok(false) };
         Ok(!self.inspector.holds(path, &seen, &entry.item)? && !self.inspector.is_unreadable(path, &seen, &entry.item))
     }
 
     /// Whether the disk takes `path` for another path that the transfer has, because it ignores case. `folded` has these paths.
-    fn is_respelt(&self, path: &str, folded: &BTreeMap<String, &str>) -> Result<bool, TransactionError> {
+    fn is_respelt(&self, path: &str, folded: &BTreeMap<String, String>) -> Result<bool, TransactionError> {
         let Some(other) = folded.get(&fold(path)).filter(|other| **other != path) else { return Ok(false) };
         if self.seen.get(other) != self.seen.get(path) {
             return Ok(false);
@@ -130,7 +127,7 @@ impl<S: Store> Planner<'_, S> {
     /// Plans to remove `entry`, unless the user has changed it. What the node cannot look at keeps its recorded stamp.
     fn plan_removal(&mut self, path: &str, mut entry: Entry) -> Result<(), TransactionError> {
         let displacer = self.steps.displacer(self.tree, path);
-        match self.seen.get(path).copied() {
+        match self.seen.get(path) {
             Some(seen) if self.inspector.surely_holds(path, &seen, &entry.item)? => {
                 entry.stamp = Some(Stamp::of(&seen))
             }

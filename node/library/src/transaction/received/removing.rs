@@ -27,13 +27,13 @@ impl<S: Store> Library<S> {
     /// The disk fails.
     pub fn remove_in_advance(&self, update: Update, unfetched: &Unfetched) -> Result<Changes, TransactionError> {
         let Update { received, tree, steps, .. } = update;
-        let needed = unfetched.places();
+        let is_needed = unfetched.found.lies_at(&tree);
         let mut run = Run::new(&self.store, received, &tree, false);
         let mut changes = Changes::default();
         run.open_folders(&steps);
         for (path, entry) in &steps.removals {
             let place = run.received.location.place(path);
-            let must_stay = needed.contains(place.as_str()) || steps.pinned.contains(path);
+            let must_stay = is_needed(path) || steps.pinned.contains(path);
             if must_stay || !run.remove(&place, entry, &steps).unwrap_or(false) {
                 continue;
             }
@@ -88,7 +88,7 @@ impl<S: Store> Run<'_, S> {
     /// Leaves the removal of `entry` to the next update, if a transfer has put it there.
     fn keep_on_record(&mut self, path: &str, entry: &Entry, steps: &Steps) {
         if !steps.unsent.contains(path) {
-            self.received.entries.insert(path.to_owned(), entry.clone());
+            self.received.entries.insert(path, entry.clone());
         }
     }
 
@@ -118,7 +118,7 @@ impl<S: Store> Run<'_, S> {
             Ok(None) | Err(StoreError::WrongKind(..)) => return Ok(true),
             Err(error) => return Err(error),
         };
-        if entry.item == Item::Folder && seen.found.kind == Kind::Dir && self.store.list(place)?.is_empty() {
+        if entry.item == Item::Folder && seen.found.kind == Kind::Dir && self.store.is_empty(place)? {
             return self.store.remove_dir(place).map(|()| true);
         }
         let may_go = if steps.is_exact {

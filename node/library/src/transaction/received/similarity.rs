@@ -2,9 +2,9 @@
 //!
 //! A received folder is one that `banyan send` keeps up to date. Its *record* lists what was sent, and its *top* is its root.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::{FolderLocation, ReceivedFolder, Unfetched};
+use super::{Entry, FolderLocation, ReceivedFolder, Unfetched};
 use crate::{
     changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, version_file::VERSION_FILE,
 };
@@ -27,42 +27,44 @@ impl ReceivedFolder {
     /// were last sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
     #[must_use]
     pub fn is_similar(&self, location: &FolderLocation, manifest: &Manifest) -> bool {
-        let last = self.entries.iter().filter(|(path, entry)| !entry.is_leftover && !is_bookkeeping(path));
-        let last =
-            last.filter(|(_, entry)| entry.item != Item::Folder).map(|(path, entry)| (path.as_str(), &entry.item));
-        has_half_of(&last.collect(), location, manifest)
-            || are_most_found(manifest, |file| {
-                let file = &manifest.files()[file];
-                let entry = location.path(file.path.as_str()).and_then(|path| self.entries.get(path));
-                entry.is_some_and(|entry| entry.item == Item::File(file.size, file.root))
-            })
+        let is_as_sent = |file: usize| {
+            let file = &manifest.files()[file];
+            let entry = location.path(file.path.as_str()).and_then(|path| self.entries.get(path));
+            entry.is_some_and(|entry| entry.item == Item::File(file.size, file.root))
+        };
+        are_most_found(manifest, is_as_sent) || self.has_half_in(location, manifest)
+    }
+
+    /// Whether `manifest` at `location` has the path or the content of at least half of the files that were last sent here.
+    fn has_half_in(&self, location: &FolderLocation, manifest: &Manifest) -> bool {
+        let is_last =
+            |path: &str, entry: &Entry| !entry.is_leftover && !is_bookkeeping(path) && entry.item != Item::Folder;
+        let last = || self.entries.iter().filter(|(path, entry)| is_last(path, entry)).map(|(_, entry)| entry.item);
+        let contents: BTreeSet<Item> = last().collect();
+        let mut common = 0;
+        for file in identifying_files(manifest).map(|file| &manifest.files()[file]) {
+            if location
+                .path(file.path.as_str())
+                .is_some_and(|path| self.entries.get(path).is_some_and(|it| is_last(path, &it)))
+                || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
+            {
+                common += 1;
+            }
+        }
+        2 * common >= last().filter(|item| matches!(item, Item::File(..))).count()
     }
 }
 
 /// Whether more than half of the files of `manifest` are `found`, by their indices. Empty files prove nothing, and do not count.
 fn are_most_found(manifest: &Manifest, found: impl Fn(usize) -> bool) -> bool {
-    let files: Vec<usize> = identifying_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
-    2 * files.iter().filter(|file| found(**file)).count() > files.len()
-}
-
-/// Whether `manifest` at `location` has the path or the content of at least half of the files among `held`.
-fn has_half_of(held: &BTreeMap<&str, &Item>, location: &FolderLocation, manifest: &Manifest) -> bool {
-    let contents: BTreeSet<&Item> = held.values().copied().collect();
-    let mut common = 0;
-    for file in identifying_files(manifest).map(|file| &manifest.files()[file]) {
-        if location.path(file.path.as_str()).is_some_and(|path| held.contains_key(path))
-            || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
-        {
-            common += 1;
-        }
-    }
-    2 * common >= held.values().filter(|item| matches!(item, Item::File(..))).count()
+    let files = || identifying_files(manifest).filter(|file| manifest.files()[*file].size > 0);
+    2 * files().filter(|file| found(*file)).count() > files().count()
 }
 
 impl Unfetched {
     /// Whether more than half of the files of `manifest` were found.
     #[must_use]
     pub fn is_most_of(&self, manifest: &Manifest) -> bool {
-        are_most_found(manifest, |file| self.found.contains_key(&file))
+        are_most_found(manifest, |file| self.found.contains(file))
     }
 }

@@ -10,16 +10,17 @@ use std::{
 
 use super::{
     Entry, FolderLocation, InnerFolders, Library, Receipt, ReceivedFolder, Stamp, TransactionError,
-    tree::{self, Permissions, below},
+    seen::Seen,
+    tree::{Permissions, Tree, below},
 };
 use crate::{
-    attributes::Attributes,
     changes::Item,
+    file_set::FileSet,
     link_list::{LINKS_DIR, substitute},
+    manifest::FileEntry,
     piece::Hash,
-    store::{Access, Kind, Status, Store, StoreError, parent, status_batch},
+    store::{Access, Kind, Status, Store, StoreError, parent},
     transaction::inventory,
-    version_file::VERSION_FILE,
 };
 
 /// Maximum number of files that are synced for one transfer. Each sync may cost a flush of the disk's cache.
@@ -36,16 +37,70 @@ pub struct HashCache {
 /// The files of a transfer that a download leaves out, by their indices in the manifest.
 #[derive(Debug, Clone, Default)]
 pub struct Unfetched {
-    /// Those that the received folder has, each with its path in the store: its own, or one from which it has moved.
-    pub found: BTreeMap<usize, String>,
+    /// Those that the received folder has.
+    pub found: FoundFiles,
     /// Those that a later update brings, for lack of disk space.
     pub deferred: BTreeSet<usize>,
 }
 
-impl Unfetched {
-    /// The paths in the store of the files that were found.
-    pub(super) fn places(&self) -> BTreeSet<&str> {
-        self.found.values().map(String::as_str).collect()
+/// The files of a transfer that a received folder has, by their indices in the manifest.
+#[derive(Debug, Clone, Default)]
+pub struct FoundFiles {
+    location: FolderLocation,
+    files: FileSet,
+    /// The paths from the top of those that do not lie where the manifest says: they have moved, or have substitute names there.
+    pub(in crate::transaction) elsewhere: BTreeMap<usize, String>,
+}
+
+impl FoundFiles {
+    /// Whether the file with the index `file` was found.
+    #[must_use]
+    pub fn contains(&self, file: usize) -> bool {
+        self.files.contains(file)
+    }
+
+    /// The indices of the files, in order.
+    pub fn iter(&self) -> impl Iterator<Item = usize> {
+        self.files.iter()
+    }
+
+    /// The path in the store at which `entry`, which has the index `file`, was found.
+    #[must_use]
+    pub fn place(&self, file: usize, entry: &FileEntry) -> Option<String> {
+        self.path(file, entry).map(|path| self.location.place(path))
+    }
+
+    /// As [`Self::place`], but from the top.
+    pub(super) fn path<'a>(&'a self, file: usize, entry: &'a FileEntry) -> Option<&'a str> {
+        match self.elsewhere.get(&file) {
+            Some(path) => Some(path),
+            None => self.location.path(entry.path.as_str()).filter(|_| self.contains(file)),
+        }
+    }
+
+    /// A test of whether a file of `tree` was found at a path from the top.
+    pub(super) fn lies_at(&self, tree: &Tree) -> impl Fn(&str) -> bool {
+        let elsewhere: BTreeSet<&str> = self.elsewhere.values().map(String::as_str).collect();
+        let is_in_place = |file| self.contains(file) && !self.elsewhere.contains_key(&file);
+        move |path| elsewhere.contains(path) || tree.names.find(path).is_some_and(is_in_place)
+    }
+
+    /// Adds a file that lies where the manifest says.
+    pub(crate) fn insert(&mut self, file: usize) {
+        self.files.insert(file);
+    }
+
+    /// Adds a file that lies at another `path` from the top.
+    pub(super) fn insert_elsewhere(&mut self, file: usize, path: &str) {
+        self.insert(file);
+        self.elsewhere.insert(file, path.to_owned());
+    }
+}
+
+impl HashCache {
+    /// Drops the hashes, if no file will be looked at again.
+    pub(super) fn clear(&mut self) {
+        self.hashes.clear();
     }
 }
 
@@ -113,27 +168,6 @@ pub(super) fn nearest_folder<'a, S: Store>(store: &S, mut place: &'a str) -> Res
     Ok(place)
 }
 
-/// What is at each of `paths` of the received folder at `location`.
-pub(super) fn stat_all<S: Store>(
-    store: &S,
-    location: &FolderLocation,
-    paths: &[&str],
-) -> Result<Vec<Option<Status>>, StoreError> {
-    let top = stat(store, &location.top)?;
-    if top.is_none_or(|top| top.found.kind != Kind::Dir) {
-        return Ok(paths.iter().map(|path| if path.is_empty() { top } else { None }).collect());
-    }
-    let mut all = Vec::with_capacity(paths.len());
-    for (path, batched) in paths.iter().zip(status_batch(store, &location.top, paths.iter().copied())) {
-        all.push(match batched {
-            _ if path.is_empty() => top,
-            Some(_) => batched,
-            None => stat(store, &location.place(path))?,
-        });
-    }
-    Ok(all)
-}
-
 impl<S: Store> Inspector<'_, S> {
     /// Whether `seen`, which is at `path`, is `item`. A file that cannot be read is not.
     pub(super) fn holds(&mut self, path: &str, seen: &Status, item: &Item) -> Result<bool, TransactionError> {
@@ -144,7 +178,7 @@ impl<S: Store> Inspector<'_, S> {
             Item::Link(text) => Ok(self.store.link_text(&self.location.place(path))?.as_ref() == Some(text)),
             Item::File(size, _) if found.kind != Kind::File || found.size != *size => Ok(false),
             Item::File(_, hash) => match self.earlier.and_then(|received| received.entries.get(path)) {
-                Some(Entry { item: sent, stamp: Some(stamp), .. }) if stamp.proves_unchanged(seen) => Ok(sent == item),
+                Some(Entry { item: sent, stamp: Some(stamp), .. }) if stamp.proves_unchanged(seen) => Ok(sent == *item),
                 _ => {
                     self.write_back(path);
                     Ok(self.hash(path, seen)? == Some(*hash))
@@ -216,43 +250,35 @@ impl<S: Store> Library<S> {
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Unfetched, TransactionError> {
         let manifest = &receipt.manifest;
+        let mut tree = Tree::of_plain_files(location, receipt);
         // The link list has not arrived yet, so only the record knows the real name of a file with a substitute name.
-        let mut own_names = BTreeMap::new();
         if manifest.files().iter().filter(|file| below(file.path.as_str(), LINKS_DIR).is_some()).count() > 1 {
-            let paths = earlier.into_iter().flat_map(|received| received.entries.keys());
-            own_names.extend(paths.map(|path| (substitute(&location.in_package(path)), path.as_str())));
-        }
-        let mut files = Vec::new();
-        for (index, file) in manifest.files().iter().enumerate() {
-            let path = match file.path.as_str() {
-                VERSION_FILE => None,
-                _ if manifest.empty_folder(index).is_some() => None,
-                path if below(path, LINKS_DIR).is_some() => own_names.get(path).copied(),
-                path => location.path(path),
-            };
-            files.extend(path.map(|path| (index, path, Item::File(file.size, file.root))));
-        }
-        let seen = stat_all(&self.store, location, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
-        let mut inspector = Inspector { store: &self.store, location, earlier, cache, progress };
-        // The wanted permissions matter only for other users' files, and most received folders have none.
-        let wanted = if seen.iter().flatten().all(|seen| seen.is_own) {
-            Vec::new()
-        } else {
-            tree::files(receipt, receipt.attributes.as_ref().unwrap_or(&Attributes::default()))
-        };
-        let mut in_place = BTreeMap::new();
-        let mut inodes = BTreeSet::new();
-        for ((index, path, item), seen) in files.into_iter().zip(seen) {
-            // Two separate files of the transfer must not stay hard links to one file here.
-            if let Some(seen) = seen
-                && (seen.is_own || inspector.can_have(&seen, wanted[index].permissions))
-                && inspector.holds(path, &seen, &item)?
-                && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
-            {
-                in_place.insert(index, location.place(path));
+            for (path, _) in earlier.into_iter().flat_map(|received| received.entries.iter()) {
+                let substitute = substitute(&location.in_package(path));
+                if let Ok(file) = manifest.files().binary_search_by(|file| file.path.as_str().cmp(&substitute)) {
+                    tree.names.listed.insert(file, path.to_owned());
+                }
             }
         }
-        inspector.find_moved(inner, receipt, &mut in_place)?;
-        Ok(Unfetched { found: in_place, deferred: BTreeSet::new() })
+        let all = Seen::read(&self.store, (location, &tree.names), tree.names.iter().map(|(_, path)| path))?;
+        let mut inspector = Inspector { store: &self.store, location, earlier, cache, progress };
+        let mut found = FoundFiles { location: location.clone(), ..FoundFiles::default() };
+        let mut links = all.hard_links();
+        for (file, path) in tree.names.iter() {
+            let wanted = tree.file(file);
+            // Two separate files of the transfer must not stay hard links to one file here.
+            if let Some(seen) = all.get(path)
+                && inspector.can_have(&seen, wanted.permissions)
+                && inspector.holds(path, &seen, &wanted.item)?
+                && links.is_first(&seen)
+            {
+                match tree.names.plain(file) {
+                    Some(_) => found.insert(file),
+                    None => found.insert_elsewhere(file, path),
+                }
+            }
+        }
+        inspector.find_moved(inner, (receipt, &tree), &mut found)?;
+        Ok(Unfetched { found, deferred: BTreeSet::new() })
     }
 }

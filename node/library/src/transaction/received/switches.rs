@@ -27,20 +27,21 @@ impl<S: Store> Planner<'_, S> {
         let (tree, steps) = (self.tree, &self.steps);
         let mut switches = BTreeSet::new();
         let mut small = Vec::new();
-        for path in steps.puts.iter().map(|(path, _)| path).chain(&steps.deferred) {
-            match &tree.wanted[path].item {
-                _ if !self.seen.contains_key(path.as_str()) => {}
-                Item::Link(_) => drop(switches.insert(path.clone())),
-                item @ Item::File(size, _) if *size <= PART_BYTES_MAX as u64 => small.push((path, item)),
+        for path in steps.puts.iter().map(|(path, _)| path.as_str()).chain(steps.deferred.iter().map(String::as_str)) {
+            match tree.at(path).item {
+                _ if !self.seen.contains(path) => {}
+                Item::Link(_) => drop(switches.insert(path.to_owned())),
+                item @ Item::File(size, _) if size <= PART_BYTES_MAX as u64 => small.push((path, item)),
                 Item::File(..) | Item::Folder => {}
             }
         }
         if !small.is_empty() {
-            let folders = tree.wanted.iter().filter(|(_, it)| it.item == Item::Folder).map(|(path, _)| path);
-            let named = named_folders(small.iter().map(|(_, item)| *item).collect(), folders);
+            let folders = tree.others.iter().filter(|(_, it)| it.item == Item::Folder).map(|(path, _)| path.as_str());
+            let named = named_folders(small.iter().map(|(_, item)| item).collect(), folders);
             let linked = linked_files(tree);
-            small.retain(|(path, item)| named.contains_key(item) && !linked.contains(&tree.wanted[*path].file));
-            switches.extend(small.into_iter().map(|(path, _)| path.clone()));
+            let pointers =
+                small.iter().filter(|(path, item)| named.contains_key(item) && !linked.contains(&tree.at(path).file));
+            switches.extend(pointers.map(|(path, _)| (*path).to_owned()));
         }
         if !steps.removals.is_empty() && !switches.is_empty() {
             self.steps.pinned = self.pinned_by(&switches);
@@ -54,9 +55,10 @@ impl<S: Store> Planner<'_, S> {
         let removals: BTreeSet<&str> = self.steps.removals.iter().map(|(path, _)| path.as_str()).collect();
         let mut rest: Vec<String> = switches.iter().cloned().collect();
         if let Some(earlier) = self.inspector.earlier {
-            let pointers = switches.iter().filter_map(|path| Some(&earlier.entries.get(path)?.item));
-            let folders = earlier.entries.iter().filter(|(_, it)| it.item == Item::Folder).map(|(path, _)| path);
-            rest.extend(named_folders(pointers.collect(), folders).into_values().flatten().cloned());
+            let pointers: Vec<Item> =
+                switches.iter().filter_map(|path| Some(earlier.entries.get(path)?.item)).collect();
+            let named = named_folders(pointers.iter().collect(), earlier.entries.folders());
+            rest.extend(named.into_values().flatten().map(str::to_owned));
         }
         let mut reached = BTreeSet::new();
         while let Some(path) = rest.pop() {
@@ -95,12 +97,12 @@ impl<S: Store> Planner<'_, S> {
 /// For each of `files` that is a pointer to any of `folders`, the paths of those.
 fn named_folders<'a, 'b>(
     files: BTreeSet<&'a Item>,
-    folders: impl Iterator<Item = &'b String>,
-) -> BTreeMap<&'a Item, Vec<&'b String>> {
+    folders: impl Iterator<Item = &'b str>,
+) -> BTreeMap<&'a Item, Vec<&'b str>> {
     let mut named: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for folder in folders.filter(|path| !path.is_empty()) {
         let name = folder.rsplit('/').next().unwrap_or(folder);
-        for text in [name.to_owned(), format!("{name}\n"), folder.clone(), format!("{folder}\n")] {
+        for text in [name.to_owned(), format!("{name}\n"), folder.to_owned(), format!("{folder}\n")] {
             if let Some(file) = files.get(&Item::File(text.len() as u64, blake3::hash(text.as_bytes()).into())) {
                 named.entry(*file).or_default().push(folder);
             }
@@ -111,14 +113,14 @@ fn named_folders<'a, 'b>(
 
 /// The indices of the files that have hard links. These cannot be switched atomically.
 fn linked_files(tree: &Tree) -> BTreeSet<Option<usize>> {
-    tree.wanted.iter().filter(|(path, it)| tree.first_name(path, it).is_some()).map(|(_, it)| it.file).collect()
+    tree.others.iter().filter(|(path, it)| tree.first_name(path, it).is_some()).map(|(_, it)| it.file).collect()
 }
 
 impl Update {
     /// The pointer files that switch, by their indices in the manifest.
     #[must_use]
     pub fn pointers(&self) -> BTreeSet<usize> {
-        self.steps.switches.iter().filter_map(|path| self.tree.wanted.get(path)?.file).collect()
+        self.steps.switches.iter().filter_map(|path| self.tree.get(path)?.file).collect()
     }
 
     /// The links that [`Self::check_links`] has found.
@@ -143,8 +145,8 @@ impl Update {
             below(place, parent(&top)).and_then(|it| it.split('/').next()).is_some_and(|it| companions.contains(it))
         };
         let mut inspector = |place: &str| match below(place, &top) {
-            Some(path) => match self.tree.wanted.get(path).map(|wanted| &wanted.item) {
-                Some(Item::Link(text)) => PathEntry::Link(text.clone()),
+            Some(path) => match self.tree.get(path).map(|wanted| wanted.item) {
+                Some(Item::Link(text)) => PathEntry::Link(text),
                 Some(_) => PathEntry::Other,
                 None if removed.contains(path) => PathEntry::Missing,
                 None => on_disk(place),
@@ -153,7 +155,7 @@ impl Update {
             None => on_disk(place),
         };
         let links = options.outward_links.iter().filter_map(|link| location.path(link));
-        let sent = links.filter(|path| self.tree.wanted.contains_key(*path));
+        let sent = links.filter(|path| self.tree.contains(path));
         let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut inspector)).map(str::to_owned).collect();
         self.steps.dead_links = dead;
     }

@@ -3,22 +3,25 @@
 //! The manifest lists the plain files, the link list the links, and the attributes the modes and dates. The *top* is the
 //! tree's root.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{GeneratedFiles, Receipt};
+use super::{
+    GeneratedFiles, Receipt,
+    names::{Names, is_plain, merge},
+};
 use crate::{
     attributes::{Attributes, MODE_BITS, folders_of, is_private},
     changes::Item,
-    link_list::{LINKS_DIR, Link, LinkList},
+    link_list::{Link, LinkList},
     manifest::MODE_PROGRAM,
+    path::fold,
     store::{parent, path_of},
-    version_file::VERSION_FILE,
 };
 
 /// The location of a received folder in its library.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderLocation {
     /// The path of the received folder's *top*: a folder, or a single file.
     pub top: String,
@@ -27,11 +30,14 @@ pub struct FolderLocation {
 }
 
 /// The entries of a transfer, by path from the top. The empty path is the top.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::transaction) struct Tree {
-    pub(in crate::transaction) wanted: BTreeMap<String, Wanted>,
-    /// For each file of the manifest, its primary path. Its other paths are hard links to that one.
-    pub(in crate::transaction) names: Vec<Option<String>>,
+    pub(in crate::transaction) names: Names,
+    attributes: Attributes,
+    /// The private modes of the files that have no exact ones, by their indices in the manifest.
+    private: BTreeMap<u32, u32>,
+    /// The entries that are not [plain](super::names) files: folders, links and unusual names.
+    pub(super) others: BTreeMap<String, Wanted>,
 }
 
 /// One entry of a transfer.
@@ -127,9 +133,66 @@ impl Wanted {
 }
 
 impl Tree {
+    /// The tree of only the plain files of the transfer with `receipt` at `location`.
+    pub(super) fn of_plain_files(location: &FolderLocation, receipt: &Receipt) -> Self {
+        let attributes = receipt.attributes.clone().unwrap_or_default();
+        let is_rough = |file: u32| !attributes.pushed || attributes.exact_mode(file as usize).is_none();
+        let private = attributes.private_files.iter().copied().filter(|(file, _)| is_rough(*file)).collect();
+        Self { names: Names::new(&receipt.manifest, &location.inner), attributes, private, others: BTreeMap::new() }
+    }
+
+    /// The entry for the manifest's file with the index `file`.
+    pub(super) fn file(&self, file: usize) -> Wanted {
+        let permissions = match self.attributes.exact_mode(file) {
+            Some(mode) if self.attributes.pushed => Permissions::Exact(mode & MODE_BITS),
+            _ => Permissions::Rough {
+                is_program: Some(self.names.manifest().files()[file].mode == MODE_PROGRAM),
+                private: self.private.get(&(file as u32)).copied(),
+            },
+        };
+        Wanted {
+            item: self.names.item(file),
+            file: Some(file),
+            permissions,
+            modified_ns: self.attributes.modified_ns(file),
+        }
+    }
+
+    pub(super) fn get(&self, path: &str) -> Option<Wanted> {
+        self.names.find(path).map(|file| self.file(file)).or_else(|| self.others.get(path).cloned())
+    }
+
+    /// The entry at a `path` that the tree has.
+    pub(super) fn at(&self, path: &str) -> Wanted {
+        self.get(path).expect("the path comes from the tree")
+    }
+
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.names.find(path).is_some() || self.others.contains_key(path)
+    }
+
+    /// All entries, sorted by path.
+    pub(in crate::transaction) fn iter(&self) -> impl Iterator<Item = (&str, Wanted)> {
+        self.starting_with("")
+    }
+
+    fn starting_with<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, Wanted)> {
+        merge(self.names.plain_with(prefix).map(|(path, file)| (path, self.file(file))), &self.others, prefix)
+    }
+
+    /// The paths that begin with `prefix` and are [folded](fold) like one of `paths`, by their folded forms.
+    pub(super) fn spellings<'a>(&self, prefix: &str, paths: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
+        let folded: BTreeSet<String> = paths.map(fold).collect();
+        if folded.is_empty() {
+            return BTreeMap::new();
+        }
+        let all = self.starting_with(prefix).map(|(path, _)| (fold(path), path));
+        all.filter(|(form, _)| folded.contains(form)).map(|(form, path)| (form, path.to_owned())).collect()
+    }
+
     /// The primary path of the file at `path`, if `path` is a hard link to it.
     pub(super) fn first_name(&self, path: &str, wanted: &Wanted) -> Option<&str> {
-        self.names[wanted.file?].as_deref().filter(|first| *first != path)
+        self.names.get(wanted.file?).filter(|first| *first != path)
     }
 
     /// Whether the tree has something at `path`, or a file or link in the place of a folder above it.
@@ -140,44 +203,47 @@ impl Tree {
     /// The path of the entry by which the tree [reaches](Self::reaches) `path`.
     pub(super) fn displacer<'a>(&self, path: &'a str) -> Option<&'a str> {
         let mut nearest = path;
-        while !nearest.is_empty() && !self.wanted.contains_key(nearest) {
+        while !nearest.is_empty() && !self.contains(nearest) {
             nearest = parent(nearest);
         }
-        (nearest == path || self.wanted[nearest].item != Item::Folder).then_some(nearest)
+        (nearest == path || self.at(nearest).item != Item::Folder).then_some(nearest)
     }
 
     /// Adds an entry. `None` if its path is taken.
     fn add(&mut self, path: &str, wanted: Wanted) -> Option<()> {
-        if let Some(file) = wanted.file {
-            self.names[file].get_or_insert_with(|| path.to_owned());
+        if let Some(file) = wanted.file.filter(|file| self.names.get(*file).is_none()) {
+            self.names.listed.insert(file, path.to_owned());
         }
-        self.wanted.insert(path.to_owned(), wanted).is_none().then_some(())
+        (self.names.find(path).is_none() && self.others.insert(path.to_owned(), wanted).is_none()).then_some(())
     }
 
     /// Adds the folders above all entries. `None` if a file or a link has the path of one.
     fn add_folders(&mut self) -> Option<()> {
-        let mut folders: Vec<String> =
-            folders_of(self.wanted.keys().map(String::as_str)).into_iter().map(str::to_owned).collect();
-        if self.wanted.len() != 1 || !self.wanted.contains_key("") {
+        let paths = self.names.plain_with("").map(|(path, _)| path).chain(self.others.keys().map(String::as_str));
+        let mut folders: Vec<String> = folders_of(paths.clone()).into_iter().map(str::to_owned).collect();
+        if !paths.eq([""]) {
             folders.push(String::new());
         }
         for folder in folders {
-            if self.wanted.entry(folder).or_insert(Wanted::plain(Item::Folder)).item != Item::Folder {
-                return None;
+            match self.get(&folder) {
+                None => drop(self.others.insert(folder, Wanted::plain(Item::Folder))),
+                Some(wanted) if wanted.item == Item::Folder => {}
+                Some(_) => return None,
             }
         }
         Some(())
     }
 
     /// Gives the folders and links their modes and dates.
-    fn describe(&mut self, location: &FolderLocation, attributes: &Attributes) {
+    fn describe(&mut self, location: &FolderLocation) {
+        let attributes = self.attributes.clone();
         let top = attributes.top_mode.map(|mode| ("", mode));
         for (path, mode) in attributes.private_folders.iter().map(|(path, mode)| (path.as_str(), *mode)).chain(top) {
             if let Some(wanted) = self.other_than_file(location, path) {
                 wanted.permissions = Permissions::Rough { is_program: None, private: Some(mode) };
             }
         }
-        for (path, mode, modified_ns) in &attributes.exact_entries {
+        for (path, mode, modified_ns) in attributes.exact_entries.iter() {
             let Some(wanted) = self.other_than_file(location, path) else { continue };
             wanted.modified_ns = Some(*modified_ns);
             if attributes.pushed {
@@ -189,7 +255,7 @@ impl Tree {
     }
 
     fn other_than_file(&mut self, location: &FolderLocation, in_package: &str) -> Option<&mut Wanted> {
-        self.wanted.get_mut(location.path(in_package)?).filter(|wanted| wanted.file.is_none())
+        self.others.get_mut(location.path(in_package)?).filter(|wanted| wanted.file.is_none())
     }
 }
 
@@ -201,16 +267,13 @@ pub(in crate::transaction) fn build(
     made: &GeneratedFiles,
 ) -> Option<Tree> {
     let manifest = &receipt.manifest;
-    let none = Attributes::default();
-    let attributes = receipt.attributes.as_ref().unwrap_or(&none);
-    let files = files(receipt, attributes);
-    let mut tree = Tree { wanted: BTreeMap::new(), names: vec![None; files.len()] };
-    for (index, (file, wanted)) in manifest.files().iter().zip(&files).enumerate() {
-        let path = file.path.as_str();
-        if let Some(folder) = manifest.empty_folder(index) {
+    let mut tree = Tree::of_plain_files(location, receipt);
+    for file in 0..manifest.files().len() {
+        if let Some(folder) = manifest.empty_folder(file) {
             tree.add(location.path(folder)?, Wanted::plain(Item::Folder))?;
-        } else if path != VERSION_FILE && below(path, LINKS_DIR).is_none() {
-            tree.add(location.path(path)?, wanted.clone())?;
+        } else if tree.names.plain(file).is_none() && is_plain(manifest, file) {
+            // It lies outside of the top.
+            return None;
         }
     }
     let links = if made.link_list.is_empty() { LinkList::default() } else { LinkList::decode(&made.link_list)? };
@@ -218,30 +281,11 @@ pub(in crate::transaction) fn build(
         let wanted = match link {
             Link::Folder => Wanted::plain(Item::Folder),
             Link::Symbolic(text) => Wanted::plain(Item::Link(text)),
-            Link::Hard(file) => files[manifest.files().binary_search_by(|it| it.path.cmp(&file)).ok()?].clone(),
+            Link::Hard(file) => tree.file(manifest.files().binary_search_by(|it| it.path.cmp(&file)).ok()?),
         };
         tree.add(location.path(&path)?, wanted)?;
     }
     tree.add_folders()?;
-    tree.describe(location, attributes);
+    tree.describe(location);
     Some(tree)
-}
-
-/// The entry for each file of the manifest.
-pub(super) fn files(receipt: &Receipt, attributes: &Attributes) -> Vec<Wanted> {
-    let private: BTreeMap<u32, u32> = attributes.private_files.iter().copied().collect();
-    let mut exact = attributes.exact_modes();
-    let mut files = Vec::new();
-    for (index, file) in receipt.manifest.files().iter().enumerate() {
-        let permissions = match exact.next().flatten() {
-            Some(mode) if attributes.pushed => Permissions::Exact(mode & MODE_BITS),
-            _ => Permissions::Rough {
-                is_program: Some(file.mode == MODE_PROGRAM),
-                private: private.get(&(index as u32)).copied(),
-            },
-        };
-        let modified_ns = attributes.modified_ns.get(index).copied().flatten();
-        files.push(Wanted { item: Item::File(file.size, file.root), file: Some(index), permissions, modified_ns });
-    }
-    files
 }

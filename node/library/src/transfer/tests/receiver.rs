@@ -40,7 +40,7 @@ impl Disk {
     fn needs(&self, unfetched: &Unfetched) -> Vec<SpaceNeed> {
         let mut needs = Vec::new();
         for (file, it) in self.files.iter().enumerate() {
-            if !unfetched.found.contains_key(&file) && !unfetched.deferred.contains(&file) {
+            if !unfetched.found.contains(file) && !unfetched.deferred.contains(&file) {
                 needs.push(SpaceNeed { file, bytes: it.new_bytes, frees: it.old_bytes });
             }
         }
@@ -63,9 +63,10 @@ fn reception_ends_never_overfills_the_disk_and_changes_nothing_if_it_cannot_fit(
                 (reception, overtaken, changed) = (ReceiverState::default(), 0, 0);
             }
             assert!(changed == 0 || reception.open(PausedDownload::Nowhere) == BeforePlan::Plan, "seed {seed}");
-            let at_hand = disk.files.iter().enumerate().filter(|(_, it)| it.is_new);
-            let mut unfetched =
-                Unfetched { found: at_hand.map(|(file, _)| (file, String::new())).collect(), ..Unfetched::default() };
+            let mut unfetched = Unfetched::default();
+            for file in (0..disk.files.len()).filter(|file| disk.files[*file].is_new) {
+                unfetched.found.insert(file);
+            }
             let whole = disk.files.iter().map(|it| it.new_bytes).sum();
             let room = DiskSpace { free: disk.free, margin, whole, slack: 0, is_resumed: false };
             let work =

@@ -4,7 +4,7 @@
 //! A *root* is an open shared folder. A download is staged in it, and a crash-safe commit then puts the files in place.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -119,7 +119,7 @@ impl Receiver {
             manifest,
             authors: authors.clone(),
             attributes,
-            in_place: BTreeMap::new(),
+            in_place: Default::default(),
         });
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {

@@ -198,7 +198,7 @@ impl Destination {
         let store = root.library.store();
         let earlier = root.sent_to(&top);
         let is_occupied = match store.metadata(&top)? {
-            Some(found) => found.kind != Kind::Dir || !store.list(&top).is_ok_and(|names| names.is_empty()),
+            Some(found) => found.kind != Kind::Dir || !store.is_empty(&top).unwrap_or(false),
             None => false,
         };
         if earlier.is_none() && (root.is_package(&top) || root.is_reserved_for_package(&top)) {

@@ -76,7 +76,7 @@ impl Progress {
             demand
         });
         if !self.reception.is_last(&unfetched) {
-            unfetched.deferred.extend(pointers.into_iter().filter(|file| !unfetched.found.contains_key(file)));
+            unfetched.deferred.extend(pointers.into_iter().filter(|file| !unfetched.found.contains(*file)));
         }
         if let Work::NoRoom(needed, free) = work {
             room::refuse(&to.root, manifest.id(), (needed, free), space_check.may_insist)?;
@@ -97,7 +97,7 @@ fn demand(
     let manifest = &incoming.receipt.manifest;
     let mut needs = Vec::new();
     for file in (0..manifest.files().len()).filter(|file| incoming.is_from_source(*file)) {
-        if unfetched.found.contains_key(&file) || unfetched.deferred.contains(&file) {
+        if unfetched.found.contains(file) || unfetched.deferred.contains(&file) {
             continue;
         }
         let bytes = *needed_bytes.entry(file).or_insert_with(|| room::written_bytes(manifest, file));
