@@ -1,7 +1,7 @@
 //! Local deduplication: fills a download with extents that are already on this machine. They may come from the version
 //! being replaced, from its `local/` folder, or from any other package. Each extent is verified like an extent from a peer.
 
-use std::{collections::HashMap, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use banyan_library::{
     FolderLocation,
@@ -43,6 +43,11 @@ impl Places {
         }
     }
 
+    /// Opens `file` for reading. Blocks.
+    fn open(&self, root: &Arc<Root>, file: &FileEntry) -> Option<Opened> {
+        Some(Opened::Stored(Arc::clone(root), root.library.store().open(&self.of(file)?, Access::Read).ok()?))
+    }
+
     /// Whether anything is there. Blocks.
     fn exist_in(&self, root: &Root) -> bool {
         let (Self::Package(top) | Self::ReceivedFolder(FolderLocation { top, .. })) = self;
@@ -81,31 +86,37 @@ pub(crate) fn fill(
     job: &Job,
 ) -> Result<(), LibraryError> {
     let manifest = Arc::clone(download.manifest());
-    let missing = |download: &DiskDownload, extent: &Extent| !download.have().contains(*extent);
-    let mut wanted: HashMap<&Hash, Vec<Extent>> = HashMap::new();
-    for (index, file) in manifest.files().iter().enumerate() {
-        for (extent, hash) in manifest.extents_of(index).map(Extent).zip(extent_hashes(file)) {
-            if missing(download, &extent) {
-                wanted.entry(hash).or_default().push(extent);
-            }
-        }
-    }
     let stored =
         download.have().iter().filter_map(|extent| manifest.locate(extent)).map(|at| u64::from(at.bytes)).sum();
     let mut copier = Copier { download, job, buffer: Vec::new(), stored };
+    let mut wanted = if donors.is_empty() { BTreeSet::new() } else { copier.missing_by_hash() };
     // The hash of an extent depends on its offset, so an extent with the same hash is at the same offset in the donor's file.
     for donor in donors {
         for file in donor.manifest.files() {
-            let extents: Vec<Extent> =
-                extent_hashes(file).iter().filter_map(|hash| wanted.get(hash)).flatten().copied().collect();
-            copier.copy(&donor.root, (&donor.places, file), extents)?;
+            let mut opened = None;
+            for key in extent_hashes(file).iter().map(key_of) {
+                // Many files may be equal. Each is copied once, and a donor that fails for one is not tried for the others.
+                while let Some(&(_, extent)) = wanted.range((key, Extent(0))..=(key, Extent(u32::MAX))).next()
+                    && let Some(opened) = opened.get_or_insert_with(|| donor.places.open(&donor.root, file))
+                    && copier.copy(opened, extent)?
+                {
+                    wanted.remove(&(key, extent));
+                }
+            }
         }
     }
     // Also try the files at the same paths, even if no hash matched. They may be in no manifest. Or a file may have
     // grown beyond one extent, which changes the hash of its first extent.
     for places in old.iter().filter(|places| places.exist_in(root)) {
         for (index, file) in manifest.files().iter().enumerate() {
-            copier.copy(root, (places, file), manifest.extents_of(index).map(Extent).collect())?;
+            let mut opened = None;
+            for extent in manifest.extents_of(index).map(Extent) {
+                if !copier.download.have().contains(extent)
+                    && let Some(opened) = opened.get_or_insert_with(|| places.open(root, file))
+                {
+                    copier.copy(opened, extent)?;
+                }
+            }
         }
     }
     Ok(())
@@ -137,6 +148,11 @@ fn extent_hashes(file: &FileEntry) -> &[Hash] {
     }
 }
 
+/// The first bytes of `hash`. They find an extent, which is verified when it is written.
+fn key_of(hash: &Hash) -> [u8; 8] {
+    *hash.first_chunk().expect("a hash is longer")
+}
+
 struct Copier<'a> {
     download: &'a mut DiskDownload,
     job: &'a Job,
@@ -146,32 +162,25 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Tries to copy `extents` from `file` at `places`. Extents that are missing or differ are left to be downloaded.
-    fn copy(
-        &mut self,
-        root: &Arc<Root>,
-        (places, file): (&Places, &FileEntry),
-        mut extents: Vec<Extent>,
-    ) -> Result<(), LibraryError> {
-        extents.retain(|extent| !self.download.have().contains(*extent));
-        if extents.is_empty() {
-            return Ok(());
-        }
-        let Some(Ok(file)) = places.of(file).map(|path| root.library.store().open(&path, Access::Read)) else {
-            return Ok(());
+    /// The missing extents, each with the [key](key_of) of its hash.
+    fn missing_by_hash(&self) -> BTreeSet<([u8; 8], Extent)> {
+        let manifest = self.download.manifest();
+        let all = manifest.files().iter().flat_map(extent_hashes).map(key_of).zip((0..).map(Extent));
+        all.filter(|(_, extent)| !self.download.have().contains(*extent)).collect()
+    }
+
+    /// Tries to copy `extent` from the same offset in `file`. Returns `false` if it is missing there or differs.
+    fn copy(&mut self, file: &Opened, extent: Extent) -> Result<bool, LibraryError> {
+        let Some(at) = self.download.manifest().locate(extent).filter(|_| self.job.keep_going()) else {
+            return Ok(false);
         };
-        let file = Opened::Stored(Arc::clone(root), file);
-        for extent in extents {
-            if !self.job.keep_going() {
-                return Ok(());
-            }
-            let Some(at) = self.download.manifest().locate(extent) else { continue };
-            self.buffer.resize(at.bytes as usize, 0);
-            if file.read(at.offset, &mut self.buffer).is_some() && write_extent(self.download, extent, &self.buffer)? {
-                self.stored += u64::from(at.bytes);
-                self.job.set_bytes(self.stored, self.download.manifest().bytes());
-            }
+        self.buffer.resize(at.bytes as usize, 0);
+        let is_copied =
+            file.read(at.offset, &mut self.buffer).is_some() && write_extent(self.download, extent, &self.buffer)?;
+        if is_copied {
+            self.stored += u64::from(at.bytes);
+            self.job.set_bytes(self.stored, self.download.manifest().bytes());
         }
-        Ok(())
+        Ok(is_copied)
     }
 }
