@@ -156,12 +156,25 @@ impl Manifest {
     ///
     /// # Errors
     /// [`ManifestError`] if the bytes are not exactly one manifest in canonical form.
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, ManifestError> {
-        if bytes.len() > MANIFEST_BYTES_MAX {
+    pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
+        Self::decode_parts(&[bytes])
+    }
+
+    /// As [`Self::decode`] for the bytes of all `parts`, in order.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn decode_parts(parts: &[impl AsRef<[u8]>]) -> Result<Self, ManifestError> {
+        let parts: Vec<&[u8]> = parts.iter().map(AsRef::as_ref).collect();
+        if parts.iter().map(|part| part.len()).sum::<usize>() > MANIFEST_BYTES_MAX {
             return Err(ManifestError::Large);
         }
-        let id = PackageId::of(bytes);
-        let manifest = Self::read(&mut bytes)?;
+        let mut hasher = blake3::Hasher::new();
+        for part in &parts {
+            hasher.update(part);
+        }
+        let id = PackageId(hasher.finalize().into());
+        let manifest = Self::read(&mut Joined { part: &[], rest: &parts })?;
         // The ids match only if the input equals the canonical encoding.
         if manifest.id == id { Ok(manifest) } else { Err(ManifestError::NotCanonical) }
     }
@@ -288,6 +301,21 @@ impl<'de> Deserialize<'de> for FileEntry {
             Deserialize::deserialize(deserializer)?;
         let (pieces, []) = pieces.as_chunks() else { return Err(D::Error::custom("half a hash of a piece")) };
         Ok(Self { path, size, mode, root: root.into_array(), pieces: pieces.into() })
+    }
+}
+
+/// Reads slices one after the other.
+struct Joined<'a> {
+    part: &'a [u8],
+    rest: &'a [&'a [u8]],
+}
+
+impl Read for Joined<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let ([], [next, rest @ ..]) = (self.part, self.rest) {
+            (self.part, self.rest) = (next, rest);
+        }
+        self.part.read(buffer)
     }
 }
 

@@ -96,8 +96,8 @@ impl Exchange {
                 () = sleep(NEXT_PEER_DELAY), if asked.len() < PARALLEL_REQUESTS_MAX && holders.len() > 0 => continue,
             };
             let Some(answer) = answer else { continue };
-            let Some(bytes) = self.resolve((peer, query), answer, shortcuts).await else { continue };
-            let decode = move || Ok(bytes.map(|bytes| Manifest::decode(&bytes)));
+            let Some(parts) = self.resolve((peer, query), answer, shortcuts).await else { continue };
+            let decode = move || Ok(parts.map(|parts| Manifest::decode_parts(&parts)));
             let reason = match self.cx.blocking(decode).await.ok()? {
                 Ok(Ok(manifest)) if manifest.id() == package => return Some(Arc::new(manifest)),
                 Ok(Ok(_)) => "it is the manifest of another package".to_owned(),

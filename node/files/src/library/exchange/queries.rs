@@ -73,7 +73,8 @@ impl Exchange {
         query: Query,
         shortcuts: &mut Shortcuts,
     ) -> Option<Result<Vec<u8>, WireError>> {
-        self.resolve((peer, query), self.request(peer, query).await?, shortcuts).await
+        let parts = self.resolve((peer, query), self.request(peer, query).await?, shortcuts).await?;
+        self.cx.spawn_blocking(move || Ok(parts?.concat())).await.ok()
     }
 
     /// The shortcuts for a list of the package of `job`. `list_of` returns the same list of a local package.
@@ -109,25 +110,25 @@ impl Exchange {
         self.cx.spawn_blocking(move || Answer::decode(&blob?, what)).await.ok()
     }
 
-    /// The bytes that `answer` is or stands for. A list is asked for again for as long as each attempt brings more of it.
+    /// The bytes that `answer` is or stands for, in parts. A list is asked for again for as long as each attempt brings more
+    /// of it.
     pub(super) async fn resolve(
         self: &Arc<Self>,
         (peer, query): (PeerId, Query),
         mut answer: Result<Answer, WireError>,
         shortcuts: &mut Shortcuts,
-    ) -> Option<Result<Vec<u8>, WireError>> {
+    ) -> Option<Result<Vec<Bytes>, WireError>> {
         loop {
             let list = match answer {
                 Ok(Answer::Index(index)) => self.share_list(List::new(index, &shortcuts.known)),
-                Ok(Answer::Inline(bytes)) => return Some(Ok(bytes)),
+                Ok(Answer::Inline(bytes)) => return Some(Ok(vec![bytes.into()])),
                 Err(error) => return Some(Err(error)),
             };
             let (relays, before) = (std::mem::take(&mut shortcuts.relays), list.extents().count());
             let fetched = self.fetch_list(&list, peer, &relays).await;
             if list.extents().is_full() {
                 shortcuts.known = Chunks::new();
-                let join = move || list.chunks().map(|(_, chunk)| chunk).collect::<Vec<_>>().concat();
-                return self.cx.spawn_blocking(join).await.ok().map(Ok);
+                return Some(Ok(list.chunks().map(|(_, chunk)| chunk).collect()));
             }
             shortcuts.known.extend(list.chunks());
             if let Err(error) = fetched {
