@@ -35,8 +35,8 @@ mod system {
 
     use rustix::fs;
 
-    /// The types of ext4, XFS, Btrfs and F2FS. Network and FUSE file systems may not pass `syncfs` on.
-    const LOCAL_TYPES: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
+    /// The types of ext4, XFS, Btrfs, F2FS and tmpfs. Network and FUSE file systems may not pass `syncfs` on.
+    const LOCAL_TYPES: [u32; 5] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994];
 
     pub(super) fn is_trusted(root: &OwnedFd) -> bool {
         fs::fstatfs(root).is_ok_and(|stat| LOCAL_TYPES.contains(&(stat.f_type as u32)))

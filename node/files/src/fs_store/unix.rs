@@ -557,6 +557,10 @@ impl Store for FsStore {
         change_mode(&self.open_any(path)?, path, |before| (before & !0o1777) | (mode & 0o1777) as RawMode)
     }
 
+    fn set_file_mode(&self, file: &FsFile, mode: u32) -> Result<(), StoreError> {
+        change_mode(&file.file, &file.path, |before| (before & !0o1777) | (mode & 0o1777) as RawMode)
+    }
+
     fn set_time(&self, path: &str, modified_ns: i64) {
         let (tv_sec, tv_nsec) = (modified_ns.div_euclid(1_000_000_000), modified_ns.rem_euclid(1_000_000_000) as _);
         let times = Timestamps {

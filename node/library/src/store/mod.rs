@@ -432,6 +432,15 @@ pub trait Store {
         Ok(())
     }
 
+    /// As [`Store::set_mode`], for an open file.
+    ///
+    /// # Errors
+    /// The disk fails.
+    fn set_file_mode(&self, file: &Self::File, mode: u32) -> Result<(), StoreError> {
+        let _ = (file, mode);
+        Ok(())
+    }
+
     /// Sets the modification time of a folder or of a symbolic link itself, as far as the disk allows it.
     fn set_time(&self, path: &str, modified_ns: i64) {
         let _ = (path, modified_ns);

@@ -18,7 +18,7 @@ pub const TREE_DEPTH_MAX: usize = 256;
 /// Joins `dir` and `name` into a path.
 #[must_use]
 pub fn path_of(dir: &str, name: &str) -> String {
-    if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") }
+    if dir.is_empty() { name.to_owned() } else { [dir, "/", name].concat() }
 }
 
 /// Whether all bytes are zero, so that they can be left as a hole in a file.

@@ -7,7 +7,9 @@ use crate::{
     journal,
     manifest::Manifest,
     piece::Extent,
-    store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree, replace_file, sync_dirs, walk},
+    store::{
+        Kind, Store, StoreError, parent, path_of, read_all, remove_tree, replace_file, replace_with, sync_dirs, walk,
+    },
     version_file::VERSION_FILE,
 };
 
@@ -19,8 +21,10 @@ impl<S: Store> Library<S> {
     pub fn rebase(self: &Arc<Self>, name: &str, manifest: &Manifest) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a download")?;
         let (store, work) = (&self.store, Work::new(Area::Get, name));
-        let Some(found) = self.download_manifest(&work)? else { return Ok(()) };
-        let Ok(old) = Manifest::decode(&found) else { return Ok(self.clean(&work)?) };
+        if store.metadata(&work.manifest())?.is_none() {
+            return Ok(());
+        }
+        let Some(old) = self.paused_manifest(name)? else { return Ok(self.clean(&work)?) };
         let journal = read_all(store, &work.journal(), journal::bytes_max(old.extent_count()))?.unwrap_or_default();
         let have = journal::read(old.id(), old.extent_count(), &journal);
         let new = work.fresh();
@@ -62,7 +66,7 @@ impl<S: Store> Library<S> {
         }
         sync_dirs(store, &work.dir, dirs.iter().map(String::as_str))?;
         // After a crash between these two writes, the old journal does not match the new manifest and counts as empty.
-        replace_file(store, &work.manifest(), &manifest.encode())?;
+        replace_with(store, &work.manifest(), |out| manifest.write(out))?;
         let mut text = journal::header(manifest.id());
         text.extend(journal::record(manifest.id(), text.len() as u64, kept));
         Ok(replace_file(store, &work.journal(), &text)?)

@@ -10,7 +10,7 @@ use super::{
     layout, legacy,
 };
 use crate::{
-    manifest::{MANIFEST_BYTES_MAX, PackageId},
+    manifest::PackageId,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
     version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
@@ -78,9 +78,9 @@ impl<S: Store> Library<S> {
             return Err(TransactionError::NotOwned(work.old()));
         }
         if work.area == Area::Get
-            && let Some(manifest) = read_all(&self.store, &work.manifest(), MANIFEST_BYTES_MAX as u64)?
+            && let Some(package) = self.paused(&work.name)?
         {
-            return Ok(Some(Recovery::Download(PackageId::of(&manifest))));
+            return Ok(Some(Recovery::Download(package)));
         }
         self.clean(work)?;
         Ok(Some(Recovery::Undone))

@@ -43,8 +43,8 @@ impl Packages {
                 for root in roots {
                     let folder =
                         root.folder_reserved_for(package).unwrap_or_else(|| root.folder_for_title(&name, None));
-                    if let Some(bytes) = root.library.paused(&folder)?
-                        && let Ok(manifest) = Manifest::decode(&bytes)
+                    if root.library.paused(&folder)? == Some(package)
+                        && let Some(manifest) = root.library.paused_manifest(&folder)?
                         && manifest.id() == package
                     {
                         return Ok(Some(Paused { root, folder, manifest: Arc::new(manifest) }));

@@ -106,11 +106,13 @@ impl<S: Store> Download<S> {
         if missing > 0 {
             return Err(TransactionError::Incomplete(missing));
         }
-        self.apply_attributes()?;
+        let attributes = self.apply_attributes()?.unwrap_or_default();
         self.checkpoint()?;
-        // Their dates have changed since their extents were synced.
-        let staged = (0..self.manifest.files().len()).filter(|file| self.is_staged(*file)).collect();
-        self.sync_files(&staged)?;
+        // Their dates or modes have changed since their extents were synced.
+        let undated = (0..self.manifest.files().len()).filter(|file| !self.dated.contains(*file));
+        let private = attributes.private_files.iter().map(|(file, _)| *file as usize);
+        self.unsynced = undated.chain(private).filter(|file| self.is_staged(*file)).collect();
+        self.sync_files()?;
         self.sync_dirs()?;
         let read =
             |path, bytes_max: usize| read_all(self.store(), &path_of(&self.work.fresh(), path), bytes_max as u64);

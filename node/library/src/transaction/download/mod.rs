@@ -5,7 +5,12 @@
 mod for_received;
 pub(crate) mod writing;
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read},
+    sync::Arc,
+    time::Instant,
+};
 
 use super::{
     Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
@@ -19,13 +24,14 @@ use crate::{
     attributes::{Attributes, is_private},
     author::Author,
     bitfield::ExtentSet,
+    file_set::FileSet,
     journal::{self, Checkpoint},
-    manifest::{FileEntry, MANIFEST_BYTES_MAX, MODE_PROGRAM, Manifest},
+    manifest::{FileEntry, MODE_PROGRAM, Manifest, PackageId},
     piece::{self, Extent},
     scan::KEPT_MANIFEST,
     store::{
-        Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, keeps_modes, parent, path_of, read_all, remove_tree,
-        replace_file, sync_dirs, write_new,
+        Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, keeps_modes, parent, path_of, read_all, read_with,
+        remove_tree, replace_file, replace_with, sync_dirs, write_new,
     },
     unpack::{Limits, StoreSource, Unpacker},
     version_file::{Title, VERSION_FILE, VERSION_FILE_BYTES_MAX},
@@ -45,16 +51,22 @@ pub struct Download<S: Store> {
     /// The written extents that are not in the journal yet.
     unsaved: BTreeSet<Extent>,
     /// The files that hold the unsaved extents.
-    written: BTreeSet<usize>,
+    written: FileSet,
     /// Files that have not been synced since the download was opened, or since they were last written.
-    unsynced: BTreeSet<usize>,
+    unsynced: FileSet,
     /// The files that are hard links to those of the version in place. Nothing may be written to them.
     linked: BTreeSet<usize>,
     /// The files that lie in a received folder already or are deferred, and so are left out of `new/`.
-    in_place: BTreeSet<usize>,
+    in_place: FileSet,
     is_for_received: bool,
+    /// Whether that received folder does not exist yet, so that no file will get another group than it is made with.
+    is_new_folder: bool,
+    /// The attributes that were set since the download was opened.
+    attributes: Option<Arc<Attributes>>,
+    /// The files that have their dates of those attributes.
+    dated: FileSet,
     /// The files that are created only when their extent comes. See [`is_made_late`].
-    unmade: BTreeSet<usize>,
+    unmade: FileSet,
     /// The files that were created since the last checkpoint, and whose names are not durable.
     unnamed: Vec<usize>,
     /// The journal and its length. `None` while a checkpoint has it.
@@ -80,6 +92,11 @@ fn check_version_file(manifest: &Manifest) -> Result<(), TransactionError> {
 
 pub(super) fn is_version_file(file: &FileEntry) -> bool {
     file.path.as_str() == VERSION_FILE
+}
+
+/// The path of `file` in the staging folder `new`.
+fn staged_in(new: &str, file: &FileEntry) -> String {
+    path_of(new, if is_version_file(file) { layout::STAGED_VERSION_FILE } else { file.path.as_str() })
 }
 
 impl<S: Store> Library<S> {
@@ -108,15 +125,14 @@ impl<S: Store> Library<S> {
     ) -> Result<Download<S>, TransactionError> {
         let name = &claim.name;
         let work = Work::new(Area::Get, name);
-        match self.download_manifest(&work)? {
-            Some(found) if found != manifest.encode() => {
-                let found = crate::manifest::PackageId::of(&found);
+        match self.paused(name)? {
+            Some(found) if found != manifest.id() => {
                 return Err(TransactionError::OtherDownload { name: name.to_owned(), found });
             }
             Some(_) => {}
             None => {
                 work.create(&self.store)?;
-                replace_file(&self.store, &work.manifest(), &manifest.encode())?;
+                replace_with(&self.store, &work.manifest(), |out| manifest.write(out))?;
             }
         }
         let mut download = Download {
@@ -125,12 +141,15 @@ impl<S: Store> Library<S> {
             have: ExtentSet::empty(manifest.extent_count()),
             manifest,
             unsaved: BTreeSet::new(),
-            written: BTreeSet::new(),
-            unsynced: BTreeSet::new(),
+            written: FileSet::default(),
+            unsynced: FileSet::default(),
             linked: BTreeSet::new(),
             in_place: received.iter().flat_map(|(_, it)| it.found.iter().chain(it.deferred.iter().copied())).collect(),
             is_for_received: received.is_some(),
-            unmade: BTreeSet::new(),
+            is_new_folder: received.is_some_and(|(location, _)| matches!(self.store.metadata(&location.top), Ok(None))),
+            attributes: None,
+            dated: FileSet::default(),
+            unmade: FileSet::default(),
             unnamed: Vec::new(),
             journal: None,
             checkpoint: Checkpoint::default(),
@@ -141,13 +160,33 @@ impl<S: Store> Library<S> {
         Ok(download)
     }
 
-    /// The encoded manifest of the unfinished download of package `name`.
+    /// The package of the unfinished download in the work folder `name`.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    pub fn paused(&self, name: &str) -> Result<Option<Vec<u8>>, TransactionError> {
+    pub fn paused(&self, name: &str) -> Result<Option<PackageId>, TransactionError> {
+        let hash = |input: &mut dyn Read| {
+            let mut hasher = blake3::Hasher::new();
+            io::copy(input, &mut hasher).ok().map(|_| PackageId(hasher.finalize().into()))
+        };
+        self.read_paused(name, hash)
+    }
+
+    /// The manifest of that download. `None` also if it is damaged.
+    ///
+    /// # Errors
+    /// The name is not valid, or the disk fails.
+    pub fn paused_manifest(&self, name: &str) -> Result<Option<Manifest>, TransactionError> {
+        self.read_paused(name, |input| Manifest::read(input).ok())
+    }
+
+    fn read_paused<T>(
+        &self,
+        name: &str,
+        decode: fn(&mut dyn Read) -> Option<T>,
+    ) -> Result<Option<T>, TransactionError> {
         layout::check_name(name)?;
-        self.download_manifest(&Work::new(Area::Get, name))
+        Ok(read_with(&self.store, &Work::new(Area::Get, name).manifest(), decode)?.flatten())
     }
 
     /// Deletes the files of a paused download.
@@ -163,15 +202,10 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
-    pub(super) fn download_manifest(&self, work: &Work) -> Result<Option<Vec<u8>>, TransactionError> {
-        Ok(read_all(&self.store, &work.manifest(), MANIFEST_BYTES_MAX as u64)?)
-    }
-
     /// The staging path of `file` until the download is committed.
     #[must_use]
     pub fn staged(&self, name: &str, file: &FileEntry) -> String {
-        let fresh = Work::new(Area::Get, name).fresh();
-        path_of(&fresh, if is_version_file(file) { layout::STAGED_VERSION_FILE } else { file.path.as_str() })
+        staged_in(&Work::new(Area::Get, name).fresh(), file)
     }
 
     /// Makes the folder `new` as private as the user has made the folder `name`, which it is to replace.
@@ -206,15 +240,23 @@ impl<S: Store> Download<S> {
     /// # Errors
     /// The disk fails.
     pub fn attributes(&self) -> Result<Option<Attributes>, TransactionError> {
-        self.claim.library.paused_attributes(&self.work.name, &self.manifest)
+        match &self.attributes {
+            Some(attributes) => Ok(Some(Attributes::clone(attributes))),
+            None => self.claim.library.paused_attributes(&self.work.name, &self.manifest),
+        }
     }
 
-    /// Saves `attributes`. What is private is closed to others at once, and files get their dates at the commit.
+    /// Saves `attributes`. What is private is closed to others at once, and files get their dates when they are
+    /// made, or else at the commit.
     ///
     /// # Errors
     /// The disk is full or fails.
-    pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
+    pub fn set_attributes(&mut self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
+        let before = self.attributes.replace(Arc::new(attributes.clone()));
+        if before.is_some_and(|before| before.modified_ns != attributes.modified_ns) {
+            self.dated = FileSet::default();
+        }
         if self.is_for_received {
             // Changing a folder's mode may change what new files inherit from it, so the private modes wait for `seal`.
             return Ok(self.store().restrict(&self.work.dir, 0o700)?);
@@ -227,18 +269,20 @@ impl<S: Store> Download<S> {
     }
 
     fn restrict(&self, attributes: &Attributes) -> Result<(), TransactionError> {
-        let is_there = |file| self.is_staged(file) && !self.unmade.contains(&file);
+        let is_there = |file| self.is_staged(file) && !self.unmade.contains(file);
         let place = |file| is_there(file).then(|| self.staged(file));
         Ok(attributes.restrict(self.store(), &self.work.fresh(), place)?)
     }
 
     /// Gives the finished files their attributes, if there are any.
-    fn apply_attributes(&self) -> Result<Option<Attributes>, TransactionError> {
+    fn apply_attributes(&mut self) -> Result<Option<Attributes>, TransactionError> {
         let Some(attributes) = self.attributes()? else { return Ok(None) };
         // Apply the private modes again, since missing files may have been recreated.
         self.restrict(&attributes)?;
         for file in 0..self.manifest.files().len() {
-            if let Some(modified_ns) = attributes.modified_ns(file).filter(|_| self.is_staged(file)) {
+            if let Some(modified_ns) =
+                attributes.modified_ns(file).filter(|_| self.is_staged(file) && !self.dated.contains(file))
+            {
                 // A linked file may be a running program, which cannot be opened for writing.
                 let access = if self.linked.contains(&file) { Access::Read } else { Access::Write };
                 self.store().set_modified(&self.store().open(&self.staged(file), access)?, modified_ns);
@@ -261,18 +305,18 @@ impl<S: Store> Download<S> {
             {
                 continue;
             }
-            let is_linked = match self.unmade.contains(&index) {
+            let is_linked = match self.unmade.contains(index) {
                 true => library.store.hard_link(&from, &self.staged(index)).is_ok(),
                 false => library.link_over(&self.work, &from, &self.staged(index))?,
             };
             if !is_linked {
                 break;
             }
-            self.unmade.remove(&index);
+            self.unmade.remove(index);
             for extent in manifest.extents_of(index) {
                 self.have.insert(Extent(extent));
             }
-            self.unsynced.remove(&index);
+            self.unsynced.remove(index);
             self.linked.insert(index);
         }
         Ok(())
@@ -336,8 +380,7 @@ impl<S: Store> Download<S> {
         let attributes = self.apply_attributes()?;
         library.keep_users_mode(&name, &work.fresh())?;
         self.checkpoint()?;
-        let unsynced = std::mem::take(&mut self.unsynced);
-        self.sync_files(&unsynced)?;
+        self.sync_files()?;
         // Close the journal: some systems cannot move a folder that contains an open file.
         self.journal = None;
         let (new, package) = (work.fresh(), self.manifest.id());
@@ -397,12 +440,12 @@ impl<S: Store> Download<S> {
 
     /// Whether the manifest's file with the index `file` is to be a file in `new/`.
     fn is_staged(&self, file: usize) -> bool {
-        self.manifest.empty_folder(file).is_none() && !self.in_place.contains(&file)
+        self.manifest.empty_folder(file).is_none() && !self.in_place.contains(file)
     }
 
     /// The staging path of the file with index `file`.
     fn staged(&self, file: usize) -> String {
-        self.claim.library.staged(&self.work.name, &self.manifest.files()[file])
+        staged_in(&self.work.fresh(), &self.manifest.files()[file])
     }
 
     /// Creates the folders and the missing files, except those that are made late, and reads the journal.
@@ -426,8 +469,8 @@ impl<S: Store> Download<S> {
         self.claim.library.remove_stale_links(&self.work, files)?;
         let (mut last_dir, mut refused_names) = (String::new(), Listing::default());
         for (index, entry) in self.manifest.files().iter().enumerate() {
-            let path = self.staged(index);
-            if self.in_place.contains(&index) {
+            let path = staged_in(&new, entry);
+            if self.in_place.contains(index) {
                 if !is_fresh {
                     remove_tree(store, &path)?;
                 }
@@ -492,30 +535,34 @@ impl<S: Store> Download<S> {
         replace_file(store, &journal, &text)?;
         self.journal = Some((store.open(&journal, Access::Write)?, text.len() as u64));
         // These extents are not in the journal, since their files are the user's to change.
-        for extent in self.in_place.iter().flat_map(|file| self.manifest.extents_of(*file)) {
+        for extent in self.in_place.iter().flat_map(|file| self.manifest.extents_of(file)) {
             have.insert(Extent(extent));
         }
         self.have = have;
         Ok(())
     }
 
-    fn sync_files(&mut self, files: &BTreeSet<usize>) -> Result<(), TransactionError> {
-        let files: Vec<usize> = files.iter().copied().collect();
+    /// Syncs the `unsynced` files.
+    fn sync_files(&mut self) -> Result<(), TransactionError> {
+        let files: Vec<usize> = self.unsynced.iter().collect();
         for batch in files.chunks(SYNC_BATCH) {
             let paths: Vec<_> = batch.iter().map(|file| (self.staged(*file), Kind::File)).collect();
             self.store().sync_all(&paths)?;
-            for file in batch {
-                self.unsynced.remove(file);
-            }
         }
+        self.unsynced = FileSet::default();
         Ok(())
     }
 
     /// Makes the names of all files durable.
     fn sync_dirs(&self) -> Result<(), TransactionError> {
-        let files = (0..self.manifest.files().len()).filter(|file| !self.in_place.contains(file));
-        let files: Vec<String> = files.map(|file| self.staged(file)).collect();
-        let dirs: BTreeSet<&str> = files.iter().map(|path| parent(path)).collect();
-        Ok(sync_dirs(self.store(), &self.work.dir, dirs)?)
+        let dirs = self.staged_folders((0..self.manifest.files().len()).filter(|file| !self.in_place.contains(*file)));
+        Ok(sync_dirs(self.store(), &self.work.dir, dirs.iter().map(String::as_str))?)
+    }
+
+    /// The staging paths of the folders that hold `files`, each once.
+    fn staged_folders(&self, files: impl Iterator<Item = usize>) -> Vec<String> {
+        let (new, mut folders) = (self.work.fresh(), BTreeSet::new());
+        folders.extend(files.map(|file| parent(self.manifest.files()[file].path.as_str())));
+        folders.into_iter().map(|folder| if folder.is_empty() { new.clone() } else { path_of(&new, folder) }).collect()
     }
 }

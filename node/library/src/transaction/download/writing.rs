@@ -3,14 +3,15 @@
 //! Verifying, writing and syncing take long, so each is a value of its own that can run on any thread, beside others. Only
 //! their bookkeeping needs the [`Download`]. A checkpoint covers the writes that had ended when it began.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
-use super::Download;
+use super::{Download, staged_in};
 use crate::{
+    attributes::{Attributes, MODE_BITS},
     journal,
     manifest::{MODE_PROGRAM, Manifest, PackageId},
     piece::{self, Extent, ExtentError, Location, PIECE_BYTES},
-    store::{Access, Kind, SYNC_BATCH, Store, StoreError, data_ranges, parent},
+    store::{Access, Kind, Store, StoreError, data_ranges},
     transaction::{Library, TransactionError},
 };
 
@@ -30,8 +31,12 @@ pub struct Verified<B> {
 pub struct PieceWrite<S: Store, B> {
     library: Arc<Library<S>>,
     manifest: Arc<Manifest>,
-    /// The name of the work folder.
-    work: String,
+    /// The staging folder.
+    new: String,
+    /// The attributes, whose dates the files that are made late get at once. That saves opening and syncing them again.
+    attributes: Option<Arc<Attributes>>,
+    /// Whether they get their exact modes at once too.
+    sets_modes: bool,
     verified: Verified<B>,
     /// For each extent, whether its file is [made late](super::is_made_late).
     is_new: Vec<bool>,
@@ -39,7 +44,11 @@ pub struct PieceWrite<S: Store, B> {
 
 /// The proof that extents were written.
 #[derive(Debug)]
-pub struct Written(Vec<(Extent, Location)>);
+pub struct Written {
+    extents: Vec<(Extent, Location)>,
+    /// The attributes that the new files were dated by.
+    attributes: Option<Arc<Attributes>>,
+}
 
 /// The work of a checkpoint: syncs files and folders, and then records their extents in the journal. Its download must outlive it.
 #[derive(Debug)]
@@ -90,12 +99,12 @@ impl<S: Store, B: AsRef<[u8]>> PieceWrite<S, B> {
         for ((_, at, parts), is_new) in self.verified.extents().zip(&self.is_new) {
             self.write(at, parts, *is_new)?;
         }
-        Ok(Written(self.verified.extents))
+        Ok(Written { extents: self.verified.extents, attributes: self.attributes })
     }
 
     fn write<'a>(&self, at: Location, parts: impl Iterator<Item = &'a [u8]>, is_new: bool) -> Result<(), StoreError> {
         let (store, entry) = (&self.library.store, &self.manifest.files()[at.file]);
-        let path = self.library.staged(&self.work, entry);
+        let path = staged_in(&self.new, entry);
         let file = if is_new { self.create(&path, entry.mode)? } else { store.open(&path, Access::Write)? };
         let (mut offset, mut written_to) = (at.offset, at.offset);
         for part in parts {
@@ -108,6 +117,19 @@ impl<S: Store, B: AsRef<[u8]>> PieceWrite<S, B> {
         }
         if is_new && written_to < offset {
             store.set_len(&file, offset)?;
+        }
+        if is_new && let Some(attributes) = &self.attributes {
+            // A file that is made has the manifest's mode, and must stay open to its owner in case the download resumes.
+            if let Some(mode) = attributes.exact_mode(at.file).map(|mode| mode & MODE_BITS)
+                && self.sets_modes
+                && mode != entry.mode
+                && mode & 0o600 == 0o600
+            {
+                store.set_file_mode(&file, mode)?;
+            }
+            if let Some(modified_ns) = attributes.modified_ns(at.file) {
+                store.set_modified(&file, modified_ns);
+            }
         }
         if at.bytes == PIECE_BYTES && written_to > at.offset {
             store.begin_sync(&file, at.offset, at.bytes.into());
@@ -136,9 +158,7 @@ impl<S: Store> SyncStep<S> {
     /// The disk is full or fails.
     pub fn run(self) -> Result<Synced<S>, TransactionError> {
         let (store, (journal, length)) = (&self.library.store, self.journal);
-        for batch in self.files.chunks(SYNC_BATCH) {
-            store.sync_all(batch)?;
-        }
+        store.sync_all(&self.files)?;
         store.sync_all(&self.folders)?;
         if !self.record.is_empty() {
             store.write_at(&journal, length, &self.record)?;
@@ -181,17 +201,23 @@ impl<S: Store> Download<S> {
         Ok(PieceWrite {
             library: Arc::clone(&self.claim.library),
             manifest: Arc::clone(&self.manifest),
-            work: self.work.name.clone(),
-            is_new: verified.extents.iter().map(|(_, at)| self.unmade.contains(&at.file)).collect(),
+            new: self.work.fresh(),
+            attributes: self.attributes.clone(),
+            sets_modes: self.is_new_folder && self.attributes.as_ref().is_some_and(|attributes| attributes.pushed),
+            is_new: verified.extents.iter().map(|(_, at)| self.unmade.contains(at.file)).collect(),
             verified,
         })
     }
 
     /// Records a finished write. Its extents can be read now, and are durable after the next checkpoint.
-    pub fn end_write(&mut self, now: Instant, Written(extents): Written) {
+    pub fn end_write(&mut self, now: Instant, Written { extents, attributes }: Written) {
+        let is_dated = attributes.is_some() && attributes == self.attributes;
         for (extent, at) in extents {
-            if self.unmade.remove(&at.file) {
+            if self.unmade.remove(at.file) {
                 self.unnamed.push(at.file);
+                if is_dated {
+                    self.dated.insert(at.file);
+                }
             }
             self.unsynced.insert(at.file);
             self.written.insert(at.file);
@@ -220,16 +246,16 @@ impl<S: Store> Download<S> {
         let journal = self.journal.take().ok_or(TransactionError::Broken)?;
         let record = journal::record(self.manifest.id(), journal.1, std::mem::take(&mut self.unsaved));
         let (mut files, mut uncached) = (Vec::new(), Vec::new());
-        for file in std::mem::take(&mut self.written) {
-            self.unsynced.remove(&file);
-            files.push((self.staged(file), Kind::File));
+        let new = self.work.fresh();
+        for file in std::mem::take(&mut self.written).iter() {
+            self.unsynced.remove(file);
+            files.push((staged_in(&new, &self.manifest.files()[file]), Kind::File));
             if !stay_cached && self.manifest.files()[file].size > CACHED_BYTES_MAX {
                 uncached.push(self.staged(file));
             }
         }
-        let made: Vec<String> = std::mem::take(&mut self.unnamed).into_iter().map(|file| self.staged(file)).collect();
-        let folders: BTreeSet<&str> = made.iter().map(|path| parent(path)).collect();
-        let folders = folders.into_iter().map(|folder| (folder.to_owned(), Kind::Dir)).collect();
+        let made = std::mem::take(&mut self.unnamed);
+        let folders = self.staged_folders(made.into_iter()).into_iter().map(|folder| (folder, Kind::Dir)).collect();
         self.checkpoint.on_durable();
         Ok(SyncStep { library: Arc::clone(&self.claim.library), files, folders, journal, record, uncached })
     }

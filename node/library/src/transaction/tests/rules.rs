@@ -208,7 +208,8 @@ fn another_download_of_the_name_is_refused_until_abandoned() {
     library.download("p", Arc::clone(&first.manifest)).expect("begins");
     let outcome = library.download("p", Arc::clone(&second.manifest)).map(|_| ());
     assert!(matches!(outcome, Err(TransactionError::OtherDownload { found, .. }) if found == first.id()));
-    assert_eq!(library.paused("p").expect("looks"), Some(first.manifest.encode()));
+    assert_eq!(library.paused("p").expect("looks"), Some(first.manifest.id()));
+    assert_eq!(library.paused_manifest("p").expect("looks").as_ref(), Some(&*first.manifest));
     library.abandon("p").expect("abandons");
     assert!(disk.list(".banyan/get").expect("lists").is_empty());
     library.download("p", Arc::clone(&second.manifest)).expect("begins");

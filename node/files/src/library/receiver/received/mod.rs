@@ -412,7 +412,7 @@ fn begin(
     unfetched: &Unfetched,
 ) -> Result<DiskDownload, LibraryError> {
     let (root, manifest) = (&to.root, &incoming.receipt.manifest);
-    if root.library.paused(work)?.is_some_and(|paused| paused != manifest.encode()) {
+    if root.library.paused(work)?.is_some_and(|paused| paused != manifest.id()) {
         root.library.rebase(work, manifest)?;
     }
     match root.library.download_for_received(work, Arc::clone(manifest), (&to.location, unfetched)) {
