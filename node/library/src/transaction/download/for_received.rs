@@ -85,20 +85,13 @@ impl<S: Store> Download<S> {
         location: &FolderLocation,
         unfetched: &Unfetched,
     ) -> Result<(), TransactionError> {
-        let (mut coming, mut moving) = (Vec::new(), Vec::new());
-        for (index, file) in self.manifest.files().iter().enumerate() {
-            let path = file.path.as_str();
-            match unfetched.found.get(&index) {
-                Some(place) if location.path(path).is_some_and(|own| location.place(own) == *place) => continue,
-                Some(_) => moving.push(index),
-                None if unfetched.deferred.contains(&index) => continue,
-                None => {}
-            }
-            coming.push(path);
-        }
+        let (files, Unfetched { found, deferred }) = (self.manifest.files(), unfetched);
+        let is_coming =
+            |file: &usize| found.elsewhere.contains_key(file) || !(found.contains(*file) || deferred.contains(file));
+        let coming = (0..files.len()).filter(is_coming).map(|file| files[file].path.as_str());
         stage_folders(self.store(), (&self.work, location), coming)?;
         // Create their folders now: `seal` restricts only those private folders that exist by then.
-        for file in moving {
+        for &file in found.elsewhere.keys() {
             create_dirs(self.store(), parent(&self.staged(file)))?;
         }
         Ok(())
@@ -113,11 +106,13 @@ impl<S: Store> Download<S> {
         if missing > 0 {
             return Err(TransactionError::Incomplete(missing));
         }
-        self.apply_attributes()?;
+        let attributes = self.apply_attributes()?.unwrap_or_default();
         self.checkpoint()?;
-        // Their dates have changed since their extents were synced.
-        let staged = (0..self.manifest.files().len()).filter(|file| self.is_staged(*file)).collect();
-        self.sync_files(&staged)?;
+        // Their dates or modes have changed since their extents were synced.
+        let undated = (0..self.manifest.files().len()).filter(|file| !self.dated.contains(*file));
+        let private = attributes.private_files.iter().map(|(file, _)| *file as usize);
+        self.unsynced = undated.chain(private).filter(|file| self.is_staged(*file)).collect();
+        self.sync_files()?;
         self.sync_dirs()?;
         let read =
             |path, bytes_max: usize| read_all(self.store(), &path_of(&self.work.fresh(), path), bytes_max as u64);
