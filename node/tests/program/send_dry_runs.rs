@@ -29,9 +29,9 @@ pub(crate) fn come_true(text: &str) -> String {
     TENSES.iter().fold(summary(text), |text, (would, has)| text.replace(would, has))
 }
 
-/// `text` without the paths of a dry run, and without the lines of progress that a slow machine prints.
+/// `text` without the paths of a dry run, and without the lines of progress and of the rate.
 pub(crate) fn summary(text: &str) -> String {
-    text.split_inclusive('\n').filter(|line| !line.starts_with("  ") && !line.starts_with("send ")).collect()
+    text.split_inclusive('\n').filter(|line| !["  ", "send ", "sent "].iter().any(|it| line.starts_with(it))).collect()
 }
 
 impl Lab {
