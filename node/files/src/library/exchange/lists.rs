@@ -18,14 +18,16 @@ use banyan_system::lock;
 use bytes::Bytes;
 use tokio::{
     sync::OnceCell,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 
 use super::Exchange;
 use crate::library::packages::Snapshot;
 
-/// A list is dropped when no peer has followed it for this time.
-const LINGER: Duration = Duration::from_secs(5);
+/// The time that a peer has to begin with a list whose index it was sent.
+const RESERVED_FOR: Duration = Duration::from_secs(10);
+/// The interval at which a list is dropped unless it is in use or reserved.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Chunks by their hashes.
 pub(super) type Chunks = HashMap<Hash, Bytes>;
@@ -58,7 +60,7 @@ pub(super) struct List {
     chunks: Box<[OnceLock<Bytes>]>,
     /// The pieces whose chunks are all here.
     pub(super) have: Mutex<PieceSet>,
-    used_at: Mutex<Instant>,
+    reserved_until: Mutex<Instant>,
 }
 
 impl List {
@@ -68,7 +70,7 @@ impl List {
         let find = |file: &FileEntry| known.get(&file.root).filter(|chunk| chunk.len() as u64 == file.size).cloned();
         let chunks = index.files().iter().map(|file| find(file).map_or_else(OnceLock::new, OnceLock::from)).collect();
         let have = Mutex::new(PieceSet::empty(0));
-        let list = Self { index: Arc::new(index), chunks, have, used_at: Mutex::new(Instant::now()) };
+        let list = Self { index: Arc::new(index), chunks, have, reserved_until: Mutex::new(Instant::now()) };
         *lock(&list.have) = list.index.whole_pieces(&list.extents());
         list
     }
@@ -95,15 +97,14 @@ impl List {
         extents
     }
 
-    /// Keeps the list for another [`LINGER`].
-    pub(super) fn note_use(&self) {
-        *lock(&self.used_at) = Instant::now();
+    fn reserve(&self) {
+        *lock(&self.reserved_until) = Instant::now() + RESERVED_FOR;
     }
 }
 
 impl Lists {
     pub(super) fn get(&self, id: PackageId) -> Option<Arc<List>> {
-        lock(&self.by_id).get(&id).cloned().inspect(|list| list.note_use())
+        lock(&self.by_id).get(&id).cloned()
     }
 
     /// The place of the answer about `subject`. An answer is kept while it is being made, and then for as long as its list is.
@@ -126,15 +127,13 @@ impl Lists {
 }
 
 impl Exchange {
-    /// Lets peers fetch `list` for as long as they use it. Returns it, or an equal list that is complete.
+    /// Lets peers fetch `list` for as long as anything refers to it. Returns it, or an equal list that is complete.
     pub(super) fn share_list(self: &Arc<Self>, list: List) -> Arc<List> {
         let (id, mut all) = (list.index.id(), lock(&self.lists.by_id));
         if let Some(other) = all.get(&id).filter(|other| lock(&other.have).is_full()) {
-            other.note_use();
             return Arc::clone(other);
         }
         let list = Arc::new(list);
-        list.note_use();
         if all.insert(id, Arc::clone(&list)).is_none() {
             let expire = self.cx.stop.clone().run_until_cancelled_owned(Arc::clone(self).expire_list(id));
             self.cx.spawn(async move { expire.await.unwrap_or_default() });
@@ -144,13 +143,14 @@ impl Exchange {
 
     async fn expire_list(self: Arc<Self>, id: PackageId) {
         loop {
-            let due = {
-                let mut all = lock(&self.lists.by_id);
-                let due = all.get(&id).map(|list| *lock(&list.used_at) + LINGER);
-                let Some(due) = due.filter(|due| *due > Instant::now()) else { return drop(all.remove(&id)) };
-                due
-            };
-            sleep_until(due).await;
+            sleep(EXPIRY_INTERVAL).await;
+            let mut all = lock(&self.lists.by_id);
+            let is_needed =
+                |list: &Arc<List>| Arc::strong_count(list) > 1 || *lock(&list.reserved_until) > Instant::now();
+            if !all.get(&id).is_some_and(is_needed) {
+                all.remove(&id);
+                return;
+            }
         }
     }
 
@@ -174,7 +174,7 @@ impl Exchange {
         let Some(subject) = subject else { return Some(prepare().await?.0) };
         let (blob, list) = self.lists.shared_answer(subject).get_or_init(prepare).await.clone()?;
         if let Some(list) = list.and_then(|list| list.upgrade()) {
-            list.note_use();
+            list.reserve();
         }
         Some(blob)
     }
@@ -187,6 +187,8 @@ impl Exchange {
         let chunks = answer::chunks(bytes);
         let index = answer::index(&chunks);
         let blob = Answer::encode_index(&index).into();
-        (blob, Some(Arc::downgrade(&self.share_list(List::new(index, &chunks.into_iter().collect())))))
+        let list = self.share_list(List::new(index, &chunks.into_iter().collect()));
+        list.reserve();
+        (blob, Some(Arc::downgrade(&list)))
     }
 }

@@ -157,26 +157,25 @@ impl Exchange {
         fetcher.cut_through.set_in_ring(true);
         let mut sink = ListSink { exchange: self, list, received: VecDeque::new() };
         let silence = if relays.is_empty() { SILENCE_MAX } else { RELAY_SILENCE_MAX };
-        let (begun, mut tick) = (Instant::now(), interval(TICK_INTERVAL));
+        let (begun, mut tick, mut uses_origin) = (Instant::now(), interval(TICK_INTERVAL), false);
         loop {
             tokio::select! {
                 biased;
                 _ = tick.tick() => {}
                 _ = fetcher.run(&mut sink) => return Ok(()),
             }
-            list.note_use();
             if fetcher.left_out.contains(&origin) {
                 return Err(WireError::Unasked("a list that differs from its index"));
             }
-            if fetcher.received_at.elapsed() > silence {
+            // A source is detached when it no longer has the list, or its stream has ended.
+            if fetcher.received_at.elapsed() > silence || (uses_origin && !fetcher.sources.contains_key(&origin)) {
                 return Ok(());
             }
             let relays = relays.iter().copied().filter(|relay| !fetcher.left_out.contains(relay));
             let mut sources: Vec<PeerId> = relays.collect();
             let is_relayed = fetcher.planner.progress().sources.iter().any(|source| sources.contains(&source.peer));
-            if sources.is_empty() || (!is_relayed && begun.elapsed() > RELAY_WAIT) {
-                sources.push(origin);
-            }
+            uses_origin = sources.is_empty() || (!is_relayed && begun.elapsed() > RELAY_WAIT);
+            sources.extend(uses_origin.then_some(origin));
             fetcher.set_sources(Instant::now().into_std(), sources.into_iter().collect());
         }
     }

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::Handler;
-use crate::library::exchange::Exchange;
+use crate::library::exchange::{Exchange, lists::List};
 
 /// Maximum number of packages that one peer may follow or push at a time.
 const SUBSCRIPTIONS_MAX: usize = 256;
@@ -53,6 +53,8 @@ struct Subscription {
     package: PackageId,
     /// The pieces that were already announced to the peer. `None` until this node has any part of the package.
     announced: Option<PieceSet>,
+    /// Keeps a list in memory while the peer follows it.
+    list: Option<Arc<List>>,
 }
 
 /// A push of the peer, and what the peer has been told of it.
@@ -77,7 +79,7 @@ impl Subscriptions {
                 Response::Gone { id }.put(&mut out);
             }
             Request::Follow { id, package } => {
-                let mut subscription = Subscription { package, announced: None };
+                let mut subscription = Subscription { package, announced: None, list: None };
                 subscription.poll(id, (&self.exchange, &self.peer), &mut out);
                 self.packages.insert(id, subscription);
             }
@@ -139,6 +141,7 @@ impl Subscription {
             (Some(content), None) => {
                 let announced = self.announced.insert(exchange.advertised_pieces(peer, &content));
                 out.extend(blob_frames(id, &announced.to_bytes()).flatten());
+                self.list = exchange.lists.get(self.package);
             }
             (Some(_), Some(announced)) if announced.is_full() => {}
             (Some(content), Some(announced)) => {
