@@ -33,6 +33,8 @@ pub const CHUNK_BYTES: usize = 128 * 1024;
 pub const RANGES_MAX: usize = 4096;
 /// Maximum number of peers that an offer names.
 pub const OFFER_PEERS_MAX: usize = 64;
+/// Maximum number of selections in a [`Request::Follow`].
+pub const FOLLOW_SELECTIONS_MAX: usize = 256;
 /// Size of a block's header, in bytes.
 pub const BLOCK_HEAD_BYTES: usize = 21;
 /// Size of a chunk's header, in bytes.
@@ -83,7 +85,8 @@ pub enum Request {
     Query { id: u64, query: Query },
     /// Subscribes to the set of pieces that the peer has of `package`. Answered by a blob with the current set, and
     /// then by [`Response::Has`] as pieces arrive. A peer that lacks the package answers when it begins to fetch it.
-    Follow { id: u64, package: PackageId },
+    /// `partial` has pieces that are not wanted whole. The peer counts one as had if it has the selected extents.
+    Follow { id: u64, package: PackageId, partial: Vec<Selection> },
     /// Ends the [`Request::Follow`] or [`Request::Push`] with this `id`.
     Unfollow { id: u64 },
     /// Requests `count` pieces of `package`, from the piece `first` on. `partial` has those of them that are not wanted
@@ -282,6 +285,9 @@ impl Request {
             Self::Push { offer, .. } if offer.peers.len() > OFFER_PEERS_MAX => {
                 Err(WireError::Malformed("too many peers".into()))
             }
+            Self::Follow { partial, .. } if partial.len() > FOLLOW_SELECTIONS_MAX => {
+                Err(WireError::Malformed("too many selections".into()))
+            }
             request => Ok(request),
         }
     }
@@ -440,7 +446,7 @@ mod tests {
             Request::Query { id: 1, query: Query::Catalog([9; 32]) },
             Request::Query { id: 2, query: Query::Manifest(package) },
             Request::Query { id: 2, query: Query::Platform },
-            Request::Follow { id: 3, package },
+            Request::Follow { id: 3, package, partial: partial[..FOLLOW_SELECTIONS_MAX].to_vec() },
             Request::Unfollow { id: 3 },
             Request::Pieces { id: u64::MAX, package, first: 5, count: u32::MAX, partial },
             Request::Cancel { id: 4, piece: 5 },

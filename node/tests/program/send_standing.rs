@@ -237,6 +237,27 @@ fn damaged_copies_repair_each_other_and_a_node_keeps_its_own_files() {
 }
 
 #[test]
+fn copies_that_have_lost_different_small_files_of_one_piece_repair_each_other() {
+    let mut cluster = Cluster::of(&["admin", "gpu1", "gpu2"]);
+    cluster.write_model(1);
+    for node in ["gpu1", "gpu2"] {
+        fs::write(cluster.path("model").join(node), node).expect("it is written");
+    }
+    cluster.run("admin", SEND, 0);
+    cluster.stop("admin");
+    for node in ["gpu1", "gpu2"] {
+        cluster.stop(node);
+        fs::remove_file(cluster.model(node).join(node)).expect("it is there");
+    }
+    cluster.start("gpu1");
+    cluster.start("gpu2");
+    for node in ["gpu1", "gpu2"] {
+        cluster.run(node, WAIT, 0);
+        assert_eq!(fs::read_to_string(cluster.model(node).join(node)).ok().as_deref(), Some(node));
+    }
+}
+
+#[test]
 fn a_sender_that_a_node_does_not_accept_changes_nothing_there() {
     let mut cluster = Cluster::of(&["admin1", "admin2", "gpu1"]);
     let trusted = cluster.nodes["admin1"].json(&["status"]).expect("it answers")["peer_id"].clone();

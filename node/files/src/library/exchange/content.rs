@@ -61,14 +61,15 @@ impl Exchange {
     }
 
     /// The pieces of `content` to advertise to `peer`: normally all. The target of a push sees only the pieces offered to it.
-    pub(super) fn advertised_pieces(&self, peer: &PeerId, content: &Content) -> PieceSet {
+    pub(super) fn advertised_pieces(&self, peer: &PeerId, content: &Content, partial: &[Selection]) -> PieceSet {
         let offers = lock(&self.running).pushes.get(&content.manifest().id()).map(|(offers, _)| offers.clone());
         let offered = offers.and_then(|offers| offers.borrow().known(peer).cloned());
-        offered.unwrap_or_else(|| self.promised_pieces(content))
+        offered.unwrap_or_else(|| self.promised_pieces(content, partial))
     }
 
-    /// The pieces that peers may ask for: those that can be read, and those that are [in transit](super::cut_through).
-    fn promised_pieces(&self, content: &Content) -> PieceSet {
+    /// The pieces that a peer may ask for: those that can be read, whole or as far as `partial` selects them, and those that
+    /// are [in transit](super::cut_through).
+    fn promised_pieces(&self, content: &Content, partial: &[Selection]) -> PieceSet {
         // In this order: a piece is stored before it is dropped from memory.
         let in_transit = self.cut_through(content.manifest().id()).map(|cut_through| cut_through.pieces());
         let mut pieces = match content {
@@ -78,15 +79,26 @@ impl Exchange {
         for piece in in_transit.unwrap_or_default() {
             pieces.insert(piece);
         }
+        for selection in partial {
+            if !pieces.contains(selection.piece) && self.can_read(content, *selection) {
+                pieces.insert(selection.piece);
+            }
+        }
         pieces
     }
 
+    pub(super) fn can_read(&self, content: &Content, selection: Selection) -> bool {
+        let (manifest, Piece(piece)) = (content.manifest(), selection.piece);
+        content.has(piece..piece.saturating_add(1))
+            || self.cut_through(manifest.id()).is_some_and(|download| download.had_at_start(manifest, selection))
+    }
+
     /// Whether all of `pieces` are among the [promised](Self::promised_pieces) ones.
-    pub(super) fn promises(&self, content: &Content, mut pieces: Range<u32>) -> bool {
+    pub(super) fn promises(&self, content: &Content, mut pieces: Range<u32>, partial: &[Selection]) -> bool {
         if content.has(pieces.clone()) {
             return true;
         }
-        let promised = self.promised_pieces(content);
+        let promised = self.promised_pieces(content, partial);
         pieces.end <= promised.len() && pieces.all(|piece| promised.contains(Piece(piece)))
     }
 }

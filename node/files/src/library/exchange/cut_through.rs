@@ -12,7 +12,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     Verified,
-    bitfield::PieceSet,
+    bitfield::{ExtentSet, PieceSet},
     manifest::Manifest,
     piece::{Piece, Selection},
     wire::Format,
@@ -29,6 +29,8 @@ use super::{
 /// The in-transit pieces of one download. They share their memory with the pieces that wait for the disk.
 #[derive(Debug)]
 pub(crate) struct CutThrough {
+    /// The extents that were here at the start, with the deferred ones. They are left out of the requests.
+    pub(super) had: ExtentSet,
     /// The pieces that will not be whole here, and so are never forwarded.
     deferred: PieceSet,
     state: Mutex<State>,
@@ -150,7 +152,7 @@ impl Received {
 }
 
 impl CutThrough {
-    pub(crate) fn new(deferred: PieceSet, news: watch::Sender<()>) -> Self {
+    pub(crate) fn new(had: ExtentSet, deferred: PieceSet, news: watch::Sender<()>) -> Self {
         let state = State {
             is_in_ring: false,
             pieces: BTreeMap::new(),
@@ -158,7 +160,13 @@ impl CutThrough {
             slow: BTreeSet::new(),
             count: 0,
         };
-        Self { deferred, state: Mutex::new(state), news }
+        Self { had, deferred, state: Mutex::new(state), news }
+    }
+
+    /// Whether `selection` of `manifest` was here at the start, although the rest of its piece may be missing. Two nodes that
+    /// have lost different files of a piece repair each other by that.
+    pub(super) fn had_at_start(&self, manifest: &Manifest, selection: Selection) -> bool {
+        !self.deferred.contains(selection.piece) && selection.extents(manifest).all(|extent| self.had.contains(extent))
     }
 
     /// Sets whether the download is in a ring. Otherwise no piece is forwarded from memory.
@@ -306,7 +314,7 @@ mod tests {
 
     /// A download of three pieces in a ring.
     fn cut_through() -> Arc<CutThrough> {
-        let cut_through = CutThrough::new(PieceSet::empty(3), watch::Sender::new(()));
+        let cut_through = CutThrough::new(ExtentSet::empty(3), PieceSet::empty(3), watch::Sender::new(()));
         cut_through.set_in_ring(true);
         Arc::new(cut_through)
     }

@@ -13,6 +13,7 @@ use banyan_library::{
     download::{Download, End, Input, Output, Progress, RequestId, WINDOW_BYTES},
     manifest::Manifest,
     piece::{Piece, Selection},
+    wire::FOLLOW_SELECTIONS_MAX,
 };
 use banyan_system::{lock, logging};
 use tokio::{sync::mpsc, time::sleep_until};
@@ -41,8 +42,8 @@ pub(super) struct Fetcher {
     /// Identifies the download on the streams that it shares with others.
     id: u64,
     pub(super) manifest: Arc<Manifest>,
-    /// The extents that were here at the start. They are left out of the requests.
-    have: ExtentSet,
+    /// The first of the pieces of which some extents are here.
+    partial: Arc<[Selection]>,
     pub(super) planner: Download,
     events: mpsc::Sender<(PeerId, SourceEvent)>,
     inbox: mpsc::Receiver<(PeerId, SourceEvent)>,
@@ -71,7 +72,9 @@ impl Fetcher {
         let sizes = (0..stored.len()).map(Piece).map(size);
         let mut planner = Download::new(sizes, stored.clone(), WINDOW_BYTES, fastrand::Rng::new(), Instant::now());
         planner.set_own_id(exchange.cx.me);
-        let cut_through = Arc::new(CutThrough::new(deferred, exchange.news.clone()));
+        let missing = stored.missing().map(|piece| Selection::missing(&manifest, piece, &have));
+        let partial = missing.filter(|selection| !selection.is_whole()).take(FOLLOW_SELECTIONS_MAX).collect();
+        let cut_through = Arc::new(CutThrough::new(have, deferred, exchange.news.clone()));
         lock(&exchange.running).cut_through.insert(manifest.id(), Arc::clone(&cut_through));
         // Peers may have followed the package already.
         exchange.announce();
@@ -80,7 +83,7 @@ impl Fetcher {
             exchange: Arc::clone(exchange),
             id: fastrand::u64(..),
             manifest,
-            have,
+            partial,
             planner,
             events,
             inbox,
@@ -154,6 +157,7 @@ impl Fetcher {
                 manifest: Arc::clone(&self.manifest),
                 events: self.events.clone(),
                 offer: None,
+                partial: Arc::clone(&self.partial),
                 cut_through: Some(Arc::clone(&self.cut_through)),
             };
             if commands.try_send(Command::Attach(self.id, attachment)).is_ok() {
@@ -167,7 +171,7 @@ impl Fetcher {
         while let Some(output) = self.planner.poll_output(now) {
             match output {
                 Output::Request { source, request, pieces } => {
-                    let missing = |piece| Selection::missing(&self.manifest, Piece(piece), &self.have);
+                    let missing = |piece| Selection::missing(&self.manifest, Piece(piece), &self.cut_through.had);
                     let selections: Vec<Selection> = pieces.map(missing).collect();
                     self.cut_through.on_requested(source, &selections);
                     if !self.send_command(source, Command::Pieces(self.id, request, selections)) {

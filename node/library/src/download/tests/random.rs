@@ -23,6 +23,7 @@ fn any_schedule(seed: u64) {
     let rng = &mut fastrand::Rng::with_seed(seed);
     let pieces = rng.u32(2..80);
     let manifest = if rng.bool() { large_file(pieces) } else { small_files(pieces, rng.u64(1..=MIB)) };
+    let pieces = manifest.piece_count();
     let mut sim = Sim::new(manifest, seed);
     let rate = |rng: &mut fastrand::Rng| GBIT * 10f64.powf(-3.0 * rng.f64());
     let receivers = rng.usize(1..4);

@@ -162,6 +162,8 @@ pub(crate) struct Attachment {
     pub(crate) events: mpsc::Sender<(PeerId, SourceEvent)>,
     /// Set if the job pushes the package to the peer instead of fetching it.
     pub(crate) offer: Option<Arc<Offer>>,
+    /// Some of the pieces that the job does not want whole.
+    pub(crate) partial: Arc<[Selection]>,
     /// Set if the job may forward pieces while they arrive.
     pub(crate) cut_through: Option<Arc<CutThrough>>,
 }

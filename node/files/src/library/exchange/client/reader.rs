@@ -262,7 +262,10 @@ impl Assembly {
 mod tests {
     use std::sync::Arc;
 
-    use banyan_library::{bitfield::PieceSet, piece::PIECE_BYTES};
+    use banyan_library::{
+        bitfield::{ExtentSet, PieceSet},
+        piece::PIECE_BYTES,
+    };
     use futures::TryStreamExt;
     use tokio::{sync::watch, time::timeout};
 
@@ -276,12 +279,13 @@ mod tests {
     async fn bytes_are_forwarded_at_each_pause_and_reported_every_few_milliseconds() {
         let (content, manifest) = (samples::content(300_000), samples::manifest(&vec![0; 2 * PIECE_BYTES as usize]));
         let (whole, format) = (Selection::whole(Piece(0)), Format { encoding: Encoding::Zstd, bytes: 300_000 });
-        let cut_through = Arc::new(CutThrough::new(PieceSet::empty(3), watch::Sender::new(())));
+        let cut_through = Arc::new(CutThrough::new(ExtentSet::empty(3), PieceSet::empty(3), watch::Sender::new(())));
         cut_through.set_in_ring(true);
         cut_through.on_requested(ONE, &[whole]);
         let follower = cut_through.subscribe(Piece(0)).expect("it passes");
         let ((events, mut inbox), mut table) = (mpsc::channel(16), Table::default());
-        let attachment = Attachment { manifest, events, offer: None, cut_through: Some(cut_through) };
+        let attachment =
+            Attachment { manifest, events, offer: None, partial: Arc::default(), cut_through: Some(cut_through) };
         table.pieces(7, &attachment, RequestId(0), vec![whole], &mut Vec::new());
         let (wire, stream) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
         let (table, activity) = (Mutex::new(table), Activity::default());

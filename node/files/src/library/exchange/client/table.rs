@@ -42,7 +42,7 @@ impl Table {
         let id = self.id();
         match &attached.offer {
             Some(offer) => Request::Push { id, offer: Offer::clone(offer) },
-            None => Request::Follow { id, package: attached.manifest.id() },
+            None => Request::Follow { id, package: attached.manifest.id(), partial: attached.partial.to_vec() },
         }
         .put(out);
         self.follows.insert(id, (job, attached, Blob::default()));

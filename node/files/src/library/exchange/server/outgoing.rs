@@ -44,7 +44,7 @@ impl Body {
         // In this order: a piece is stored before it is dropped from memory.
         let in_transit = exchange.cut_through(package).and_then(|cut_through| cut_through.subscribe(selection.piece));
         let Some(content) = exchange.content(package) else { return Self::Gone };
-        if !content.has(selection.piece.0..selection.piece.0 + 1) {
+        if !exchange.can_read(&content, selection) {
             return in_transit.map_or(Self::Gone, Self::InTransit);
         }
         if let Some(encoded) = exchange.cache.get(key) {

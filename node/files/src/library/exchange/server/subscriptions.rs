@@ -11,7 +11,7 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     bitfield::PieceSet,
     manifest::PackageId,
-    piece::Piece,
+    piece::{Piece, Selection},
     wire::{CHUNK_BYTES, PushState, RANGES_MAX, Request, Response, put_chunk},
 };
 use banyan_system::lock;
@@ -51,6 +51,8 @@ pub(crate) struct Subscriptions {
 /// A peer's subscription to the new pieces of a package.
 struct Subscription {
     package: PackageId,
+    /// The pieces that the peer does not want whole.
+    partial: Vec<Selection>,
     /// The pieces that were already announced to the peer. `None` until this node has any part of the package.
     announced: Option<PieceSet>,
     /// Keeps a list in memory while the peer follows it.
@@ -78,8 +80,8 @@ impl Subscriptions {
             {
                 Response::Gone { id }.put(&mut out);
             }
-            Request::Follow { id, package } => {
-                let mut subscription = Subscription { package, announced: None, list: None };
+            Request::Follow { id, package, partial } => {
+                let mut subscription = Subscription { package, partial, announced: None, list: None };
                 subscription.poll(id, (&self.exchange, &self.peer), &mut out);
                 self.packages.insert(id, subscription);
             }
@@ -139,13 +141,13 @@ impl Subscription {
                 return false;
             }
             (Some(content), None) => {
-                let announced = self.announced.insert(exchange.advertised_pieces(peer, &content));
+                let announced = self.announced.insert(exchange.advertised_pieces(peer, &content, &self.partial));
                 out.extend(blob_frames(id, &announced.to_bytes()).flatten());
                 self.list = exchange.lists.get(self.package);
             }
             (Some(_), Some(announced)) if announced.is_full() => {}
             (Some(content), Some(announced)) => {
-                put_new_pieces(id, announced, exchange.advertised_pieces(peer, &content), out);
+                put_new_pieces(id, announced, exchange.advertised_pieces(peer, &content, &self.partial), out);
             }
         }
         true

@@ -124,7 +124,8 @@ impl Upload {
         pieces: Range<u32>,
         partial: &[Selection],
     ) -> Result<Option<Response>, SessionError> {
-        let content = self.exchange.content(package).filter(|content| self.exchange.promises(content, pieces.clone()));
+        let content =
+            self.exchange.content(package).filter(|content| self.exchange.promises(content, pieces.clone(), partial));
         let Some(content) = content else { return Ok(Some(Response::Gone { id: id.0 })) };
         let admitted = self.exchange.sessions.admit(self.session);
         match admitted.and_then(|()| self.serve.handle_request(id, content.manifest(), pieces, partial)) {

@@ -213,7 +213,8 @@ impl Push {
         let ring = others.filter(|(other, target)| target.is_in_wave() && **other != self.sender.cx.me);
         let offer = self.offer(ring.map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect());
         let (manifest, events) = (Arc::clone(&self.manifest), events.clone());
-        let attached = Attachment { manifest, events, offer: Some(Arc::new(offer)), cut_through: None };
+        let attached =
+            Attachment { manifest, events, offer: Some(Arc::new(offer)), partial: Arc::default(), cut_through: None };
         let commands = self.sender.exchange.source(peer);
         if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
             self.targets.handle_attached(peer);
