@@ -299,10 +299,10 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     if columns >= 50 && job.rate > 0.0 && !is_transfer(job) {
         parts.push(rate(job.rate));
     }
-    if columns >= 50 && is_transfer(job) && job.state == "running" && job.plain_bytes >= RATED_BYTES_MIN {
+    if columns >= 70 && is_transfer(job) && job.state == "running" && job.plain_bytes >= RATED_BYTES_MIN {
         parts.push(sent_rate(job));
     }
-    if columns >= 80 {
+    if columns >= 120 {
         parts.extend(saving(job));
     }
     if columns >= 70 {
