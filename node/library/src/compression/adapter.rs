@@ -15,9 +15,12 @@ const LEVELS: [i32; 4] = [1, 3, 6, 9];
 const WINDOW: Duration = Duration::from_millis(100);
 /// The level rises while the threads are busy for less than the first share of the time, and falls above the second.
 const BUSY_SHARES: (f64, f64) = (1.0 / 12.0, 1.0 / 3.0);
-/// A link is slow if one undisturbed thread would be busy for less than this share of the time to compress as many bytes as it carries.
-/// A trial without compression would waste such a link, and could gain next to nothing.
-const SLOW_LINK_SHARE: f64 = 1.0 / 16.0;
+/// A link counts as fast if one undisturbed thread would be busy for more than a share of the time to compress as many bytes
+/// as it carries. The second share holds from [`SHORT_TRIAL_RATE`] on, the first below it.
+const FAST_LINK_SHARES: (f64, f64) = (1.0 / 4.0, 1.0 / 16.0);
+/// A trial sends about four pieces uncompressed. Below this rate, in bytes a second, that holds the transfer up for more than
+/// 0.2 s, and is worth it only if the source can hardly keep up.
+const SHORT_TRIAL_RATE: f64 = 20e6;
 /// A link must seem fast for this many pieces. Buffers on the path swallow a few at any rate.
 const FAST_LINK_PIECES: u32 = 12;
 /// On a fast link, compression must raise the rate by this factor.
@@ -94,7 +97,8 @@ impl Window {
 
     /// Whether the link is fast, if these pieces were compressed at the fastest level.
     fn is_link_fast(&self, now: Instant) -> bool {
-        self.best_time * self.wire_bytes as f64 > SLOW_LINK_SHARE * (now - self.begun).as_secs_f64()
+        let rate = self.wire_bytes as f64 / (now - self.begun).as_secs_f64();
+        self.best_time * rate > if rate < SHORT_TRIAL_RATE { FAST_LINK_SHARES.0 } else { FAST_LINK_SHARES.1 }
     }
 }
 
@@ -241,7 +245,7 @@ mod tests {
         for number in 0..500 {
             let (cost, seconds) = path.piece(adapter.level());
             now += Duration::from_secs_f64(if number < 8 { seconds / 5.0 } else { seconds });
-            adapter.on_sent(now, Cost { time: cost.time * if number % 4 == 0 { 2 } else { 20 }, ..cost });
+            adapter.on_sent(now, Cost { time: cost.time * if number % 4 == 0 { 8 } else { 20 }, ..cost });
             assert_ne!(adapter.level(), Level::OFF, "{number}");
         }
     }
