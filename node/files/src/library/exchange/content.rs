@@ -1,4 +1,4 @@
-//! What the server reads pieces from: a package, or a list that is being sent [in chunks](super::lists).
+//! The content that the server reads pieces from: a package, or a list that is being sent [in chunks](super::lists).
 
 use std::{ops::Range, sync::Arc};
 
@@ -87,6 +87,7 @@ impl Exchange {
         pieces
     }
 
+    /// Whether all extents of `selection` are stored here.
     pub(super) fn can_read(&self, content: &Content, selection: Selection) -> bool {
         let (manifest, Piece(piece)) = (content.manifest(), selection.piece);
         content.has(piece..piece.saturating_add(1))

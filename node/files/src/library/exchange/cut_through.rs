@@ -69,7 +69,7 @@ enum Stage {
 /// The first bytes of a piece, as far as they may be forwarded. They stay in memory for the sessions that have subscribed.
 #[derive(Debug, Default)]
 pub(crate) struct Prefix {
-    /// What the bytes are, once they have begun to arrive.
+    /// The extents and the encoding of the bytes, once they have begun to arrive.
     of: Option<(Selection, Format)>,
     segments: Vec<Bytes>,
     bytes: usize,
@@ -77,7 +77,7 @@ pub(crate) struct Prefix {
     is_over: bool,
 }
 
-/// What a session finds at an offset of a piece.
+/// The result of a session's read at an offset of a piece.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Forward {
     Bytes(Format, Bytes),

@@ -52,7 +52,7 @@ pub(super) struct Fetcher {
     pub(super) left_out: BTreeSet<PeerId>,
     /// Received pieces that wait for the planner to store or discard them.
     pieces: BTreeMap<(PeerId, RequestId, Piece), Received>,
-    /// Those that it has decided to store.
+    /// The pieces that the planner has decided to store.
     accepted: Vec<Received>,
     pub(super) cut_through: Arc<CutThrough>,
     /// When bytes last arrived.

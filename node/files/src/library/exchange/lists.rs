@@ -41,7 +41,7 @@ pub(super) struct Lists {
     shared: Mutex<Vec<(Subject, Shared)>>,
 }
 
-/// What an answer is made from.
+/// The source of a shared answer.
 #[derive(Debug)]
 enum Subject {
     Manifest(PackageId),
@@ -88,7 +88,7 @@ impl List {
         self.index.files().iter().zip(&self.chunks).filter_map(|(file, chunk)| Some((file.root, chunk.get()?.clone())))
     }
 
-    /// The same as a set. Each chunk is one extent.
+    /// The chunks that are here, as a set. Each chunk is one extent.
     pub(super) fn extents(&self) -> ExtentSet {
         let mut extents = ExtentSet::empty(self.index.extent_count());
         for (number, _) in (0..).zip(&self.chunks).filter(|(_, chunk)| chunk.get().is_some()) {

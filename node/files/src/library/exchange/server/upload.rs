@@ -43,7 +43,7 @@ pub(crate) struct Upload {
     session: SessionId,
     /// The queue of the peer's requests.
     serve: Serve,
-    /// What was taken from that queue, and is being prepared or sent. An end of a request has no piece.
+    /// The entries of that queue that are being prepared or sent. An end of a request has no piece.
     pipeline: VecDeque<(RequestId, Option<Outgoing>)>,
     /// The requests that were answered with `Gone`. Nothing more of them is sent.
     gone: BTreeSet<RequestId>,
