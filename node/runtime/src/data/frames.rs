@@ -4,14 +4,17 @@
 
 use std::{
     collections::VecDeque,
+    future::poll_fn,
+    pin::Pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use banyan_proto::relay::{Decoder, Frame, FrameError};
 use banyan_system::{activity::Activity, writing::BATCH_BYTES};
+use banyan_transport::host::lacking;
 use bytes::BytesMut;
-use futures::{AsyncRead, AsyncReadExt};
+use futures::AsyncRead;
 use tokio::time::timeout;
 
 use super::DataError;
@@ -26,6 +29,8 @@ const READ_BYTES_MAX: usize = BATCH_BYTES;
 const BLOCK_TIME_FAST: Duration = Duration::from_millis(100);
 /// The block size halves if a block takes longer than this to fill.
 const BLOCK_TIME_SLOW: Duration = Duration::from_secs(1);
+/// The reader is woken at least this often while a block fills.
+const WAKES_PER_BLOCK_MIN: usize = 8;
 /// Maximum number of full blocks of the largest size that are kept for reuse: a little more than a ring holds with
 /// the largest window.
 const SPARE_BLOCKS_MAX: usize = 20;
@@ -75,7 +80,9 @@ impl<S: AsyncRead + Unpin> Frames<S> {
     }
 
     async fn read_some(&mut self) -> Result<(), DataError> {
-        let read = self.stream.read(&mut self.read);
+        // On a slow stream, the parent would seem silent for the time of a whole frame.
+        let wanted = Decoder::lacking_bytes(&self.buffer).min(self.block / WAKES_PER_BLOCK_MIN);
+        let read = poll_fn(|cx| lacking(wanted, || Pin::new(&mut self.stream).poll_read(cx, &mut self.read)));
         let length = if self.full.is_empty() {
             read.await?
         } else if let Ok(length) = timeout(IDLE_TIMEOUT, read).await {

@@ -46,6 +46,8 @@ pub(super) enum Purpose {
     Data { peer: PeerId, class: usize },
     /// A connection that replaces a data connection with one over a better network path.
     Move(Replacement),
+    /// A further connection to a peer, for one stream alone.
+    Parallel(PeerId, oneshot::Sender<ConnectionId>),
     /// A connection that only identifies the peer at an address.
     Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
 }
@@ -76,7 +78,9 @@ impl Dial {
     pub(super) fn peer(&self) -> Option<PeerId> {
         match &self.purpose {
             Purpose::Link { peer, .. } => *peer,
-            Purpose::Data { peer, .. } | Purpose::Move(Replacement { peer, .. }) => Some(*peer),
+            Purpose::Data { peer, .. } | Purpose::Move(Replacement { peer, .. }) | Purpose::Parallel(peer, _) => {
+                Some(*peer)
+            }
             Purpose::Identify(_) => None,
         }
     }

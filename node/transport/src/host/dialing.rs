@@ -58,6 +58,17 @@ impl Driver {
         }
     }
 
+    pub(super) fn dial_parallel(
+        &mut self,
+        peer: PeerId,
+        addresses: Vec<Multiaddr>,
+        reply: oneshot::Sender<ConnectionId>,
+    ) {
+        if let Some(id) = self.dials.start(Purpose::Parallel(peer, reply)) {
+            self.resolve(id, addresses);
+        }
+    }
+
     pub(super) fn resolve(&mut self, id: DialId, addresses: Vec<Multiaddr>) {
         self.lookups.spawn(async move {
             let (resolved, reason) = resolve::resolve(addresses).await;
@@ -82,7 +93,7 @@ impl Driver {
             Err(_) if resolved.is_empty() && dial.failure.is_some() => {}
             Err(failure) => dial.record_failure(failure),
         }
-        if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move(_)) {
+        if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move(_) | Purpose::Parallel(..)) {
             let choice = dial.attempts.iter_mut().filter(|attempt| attempt.addresses.len() > 1);
             choice.for_each(|attempt| self.network_paths.sort(&mut attempt.addresses));
             dial.give_head_start(Instant::now());
@@ -154,6 +165,7 @@ impl Driver {
             Purpose::Move(replacement) => {
                 logging::debug!(peer = %replacement.peer, "a better network path does not work: {reason}")
             }
+            Purpose::Parallel(peer, _) => logging::debug!(%peer, "no parallel connection: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, class } => self.on_data_dial_failed(peer, class, &reason),
         }

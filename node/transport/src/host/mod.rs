@@ -17,6 +17,7 @@ mod handler;
 mod ids;
 mod interfaces;
 mod listen;
+mod low_water;
 mod mdns;
 mod moving;
 mod neighbours;
@@ -41,6 +42,7 @@ mod tests;
 
 use std::{
     fmt,
+    mem::DropGuard,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -57,6 +59,7 @@ pub use authenticator::{Authenticator, Refusals};
 pub use circuit::{Circuit, forwarder_of};
 pub use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
+pub use low_water::lacking;
 pub use network_paths::NetworkPaths;
 pub use redeem::{RedeemError, is_admitted, redeem};
 pub use refused_peers::RefusedPeer;
@@ -100,8 +103,8 @@ impl fmt::Debug for HostConfig {
 /// The limits of a host. The defaults suit a LAN node.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Maximum connections to one peer. The limit must allow a link, two data connections in each direction, and a
-    /// replacement for each data connection when it moves to a better network path.
+    /// Maximum connections to one peer. The limit must allow a link, two data connections in each direction, a
+    /// replacement for each data connection when it moves to a better network path, and seven parallel ones in each direction.
     pub connections_per_peer: u32,
     /// Maximum established connections in total. Each costs a file descriptor and about 100 KiB, plus at most 256 KiB
     /// of receive window per stream.
@@ -118,7 +121,7 @@ const DATA_STREAMS: usize = banyan_proto::mesh::TRACKS_MAX + 32;
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { connections_per_peer: 12, connections: 1000, pending_incoming: 128, data_streams: DATA_STREAMS }
+        Self { connections_per_peer: 26, connections: 1000, pending_incoming: 128, data_streams: DATA_STREAMS }
     }
 }
 
@@ -402,6 +405,18 @@ impl Host {
     /// See [`OpenError`].
     pub async fn open_library(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Result<Stream, OpenError> {
         self.open(peer, addresses, Bulk::Library).await
+    }
+
+    /// Opens a stream of the library on a new connection, which nothing else uses. That connection closes when the returned
+    /// guard is dropped. `None` if the peer cannot be dialled, or refuses.
+    pub async fn open_parallel(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Option<(Stream, impl Send + use<>)> {
+        let (reply, dialled) = oneshot::channel();
+        self.commands.send(Box::new(move |driver| driver.dial_parallel(peer, addresses, reply))).await.ok()?;
+        let (connection, (answer, opened)) = (dialled.await.ok()?, oneshot::channel());
+        let guard = DropGuard::new(self.clone(), move |host| _ = host.close_link(connection));
+        let request = StreamRequest { bulk: Bulk::Library, answer };
+        self.commands.send(Box::new(move |driver| driver.open_on(peer, connection, request))).await.ok()?;
+        Some((opened.await.ok()?.ok()?, guard))
     }
 
     /// Opens a stream for topics on the link's connection. A separate connection would be wasteful: a node may read

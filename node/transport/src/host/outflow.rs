@@ -1,5 +1,5 @@
 //! A TCP socket that limits its unsent bytes in the kernel. A long kernel queue would delay urgent data, and would be
-//! invisible to this node.
+//! invisible to this node. It also sets the [low-water mark](super::low_water) for reading.
 
 use std::{
     io::{self, IoSlice},
@@ -9,12 +9,19 @@ use std::{
 };
 
 use banyan_proto::relay::SendBufferLimit;
-use banyan_system::{logging, platform::network::limit_unsent};
+use banyan_system::{
+    logging,
+    platform::network::{limit_unsent, set_low_water},
+};
 use futures::io::{AsyncRead, AsyncWrite};
 use libp2p::tcp::tokio::TcpStream;
 
+use super::low_water::lacking_bytes;
+
 /// The limit on a fast connection's unsent bytes in the kernel.
 const UNSENT_BYTES_MAX: usize = 128 * 1024;
+/// The highest low-water mark. Above it, Linux changes the size of the receive window.
+const LOW_WATER_MAX: usize = 64 * 1024;
 
 /// A socket whose limit on unsent bytes adapts to its throughput.
 #[derive(Debug)]
@@ -24,6 +31,7 @@ pub(super) struct Outflow {
     limit: Option<SendBufferLimit>,
     /// The time at which the socket became full, if it is full.
     full_since: Option<Instant>,
+    low_water: usize,
 }
 
 impl Outflow {
@@ -31,7 +39,7 @@ impl Outflow {
         let ends = socket.0.peer_addr().and_then(|peer| Ok((peer.ip(), socket.0.local_addr()?.ip())));
         let is_loopback = ends.is_ok_and(|(peer, local)| peer == local);
         let limit = (!is_loopback).then(|| SendBufferLimit::new(UNSENT_BYTES_MAX));
-        let outflow = Self { socket, limit, full_since: None };
+        let outflow = Self { socket, limit, full_since: None, low_water: 1 };
         outflow.set_limit();
         outflow
     }
@@ -60,7 +68,14 @@ impl Outflow {
 
 impl AsyncRead for Outflow {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, target: &mut [u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_read(cx, target)
+        let (read, wanted) =
+            (Pin::new(&mut self.socket).poll_read(cx, target), lacking_bytes().clamp(1, LOW_WATER_MAX));
+        if read.is_pending() && wanted != self.low_water {
+            // If so many bytes have come meanwhile, this wakes the reader.
+            set_low_water(&self.socket.0, wanted)?;
+            self.low_water = wanted;
+        }
+        read
     }
 }
 

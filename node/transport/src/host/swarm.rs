@@ -361,6 +361,11 @@ impl Driver {
                     self.open_on(wanted, connection, reply);
                 }
             }
+            Some(Purpose::Parallel(peer, reply)) => {
+                self.data_connections.insert(connection, peer);
+                // If nobody waits for it any more, it closes as an idle connection.
+                let _ = reply.send(connection);
+            }
             Some(Purpose::Link { .. }) | None => {}
         }
     }
@@ -375,7 +380,7 @@ impl Driver {
                 let finished = self.dials.detach(connection).and_then(|id| self.dials.finish(id));
                 let dial = finished.and_then(|finished| match finished.purpose {
                     Purpose::Link { dial, .. } => Some(dial),
-                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Identify(_) => None,
+                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Parallel(..) | Purpose::Identify(_) => None,
                 });
                 self.links.insert(connection, peer);
                 self.discovery.on_links(self.links.len());

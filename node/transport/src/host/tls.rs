@@ -32,7 +32,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{
-        CryptoProvider,
+        CryptoProvider, aws_lc_rs,
         ring::{cipher_suite, kx_group},
     },
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -45,6 +45,7 @@ use rustls::{
 
 use super::{
     certificate::{Certificate, Refused},
+    low_water::Records,
     yamux::FRAME_BYTES,
 };
 
@@ -114,7 +115,11 @@ impl Tls {
 /// server uses the client's first choice.
 fn cipher_suites() -> Vec<SupportedCipherSuite> {
     let mut suites = vec![
-        cipher_suite::TLS13_AES_128_GCM_SHA256,
+        // aws-lc is nearly twice as fast as ring with these instructions, and half as fast without them.
+        match has_wide_aes_instructions() {
+            true => aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
+            false => cipher_suite::TLS13_AES_128_GCM_SHA256,
+        },
         cipher_suite::TLS13_AES_256_GCM_SHA384,
         cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
     ];
@@ -133,6 +138,16 @@ fn has_aes_instructions() -> bool {
     return false;
 }
 
+/// Whether the processor has AES and carry-less multiplication for registers of 512 bits.
+fn has_wide_aes_instructions() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return is_x86_feature_detected!("avx512vl")
+        && is_x86_feature_detected!("vaes")
+        && is_x86_feature_detected!("vpclmulqdq");
+    #[cfg(not(target_arch = "x86_64"))]
+    return false;
+}
+
 impl UpgradeInfo for Tls {
     type Info = &'static str;
     type InfoIter = std::iter::Once<Self::Info>;
@@ -146,12 +161,12 @@ impl<C> InboundConnectionUpgrade<C> for Tls
 where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    type Output = (PeerId, TlsStream<C>);
+    type Output = (PeerId, TlsStream<Records<C>>);
     type Error = TlsError;
     type Future = BoxFuture<'static, Result<Self::Output, TlsError>>;
 
     fn upgrade_inbound(self, socket: C, _: Self::Info) -> Self::Future {
-        async move { finish(TlsAcceptor::from(self.server).accept(socket).await?.into()) }.boxed()
+        async move { finish(TlsAcceptor::from(self.server).accept(Records::new(socket)).await?.into()) }.boxed()
     }
 }
 
@@ -159,14 +174,14 @@ impl<C> OutboundConnectionUpgrade<C> for Tls
 where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    type Output = (PeerId, TlsStream<C>);
+    type Output = (PeerId, TlsStream<Records<C>>);
     type Error = TlsError;
     type Future = BoxFuture<'static, Result<Self::Output, TlsError>>;
 
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
         // An IP address as the server name disables SNI, as the specification requires.
         let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
-        async move { finish(TlsConnector::from(self.client).connect(name, socket).await?.into()) }.boxed()
+        async move { finish(TlsConnector::from(self.client).connect(name, Records::new(socket)).await?.into()) }.boxed()
     }
 }
 

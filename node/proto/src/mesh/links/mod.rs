@@ -128,7 +128,8 @@ impl Link {
     }
 
     /// The minimum round-trip time so far, which estimates the path's delay without queueing.
-    pub(super) const fn least_rtt(&self) -> Option<Duration> {
+    #[must_use]
+    pub const fn least_rtt(&self) -> Option<Duration> {
         self.least_rtt
     }
 

@@ -63,6 +63,12 @@ impl Decoder {
         Self { open: None, runs: true }
     }
 
+    /// The bytes that the incomplete frame in `buffer` lacks; 0 while its header is incomplete.
+    #[must_use]
+    pub fn lacking_bytes(buffer: &[u8]) -> usize {
+        read_header(buffer).map_or(0, |(.., length)| (HEADER_BYTES + length).saturating_sub(buffer.len()))
+    }
+
     /// Takes the next frame, or run, off the front of `buffer`; `None` means that more bytes are needed.
     ///
     /// # Errors

@@ -71,6 +71,27 @@ pub fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Result<()
     Ok(())
 }
 
+/// Lets the socket count as readable only from `bytes` bytes on. Only Linux does so, because only it is known to report at once
+/// when a lower mark is reached already.
+pub fn set_low_water(socket: &tokio::net::TcpStream, bytes: usize) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    low_water::set(socket, bytes)?;
+    let _ = (socket, bytes);
+    Ok(())
+}
+
+/// Neither socket2 nor rustix has this option, but nix lets its users name further ones.
+#[cfg(target_os = "linux")]
+mod low_water {
+    use nix::{libc, setsockopt_impl, sockopt_impl, sys::socket::setsockopt};
+
+    sockopt_impl!(LowWater, SetOnly, libc::SOL_SOCKET, libc::SO_RCVLOWAT, usize);
+
+    pub(super) fn set(socket: &tokio::net::TcpStream, bytes: usize) -> nix::Result<()> {
+        setsockopt(socket, LowWater, &bytes)
+    }
+}
+
 /// Whether an interface is a member of a bridge or a bond.
 pub fn is_bridge_member(interface: &str) -> bool {
     has(interface, "master")

@@ -60,6 +60,11 @@ pub const fn limit_unsent(_: &tokio::net::TcpStream, _bytes: u32) -> io::Result<
     Ok(())
 }
 
+/// Does nothing: Windows has no low-water mark for reading.
+pub const fn set_low_water(_: &tokio::net::TcpStream, _bytes: usize) -> io::Result<()> {
+    Ok(())
+}
+
 /// Whether an interface is a member of a bridge or a bond. On Windows such members have no addresses.
 pub const fn is_bridge_member(_interface: &str) -> bool {
     false

@@ -1,6 +1,11 @@
 //! This process's resource use and limits, and its child processes.
 
-use std::{ffi::OsString, io, process};
+use std::{
+    ffi::OsString,
+    io, process,
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
 
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 use tokio::process::{Child, Command};
@@ -12,6 +17,17 @@ const NEW_PROCESS_GROUP: u32 = 0x200;
 pub fn cpu_seconds() -> f64 {
     let kind = ProcessRefreshKind::nothing().with_cpu();
     of_this(kind, |process| process.accumulated_cpu_time() as f64 / 1e3).unwrap_or_default()
+}
+
+/// A clock for short work on the calling thread. It is the wall clock, since Windows counts a thread's time in steps of 16 ms.
+pub fn thread_time() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}
+
+/// For how long an average processor of this machine has been busy. Always `None` on Windows.
+pub const fn machine_time() -> Option<Duration> {
+    None
 }
 
 /// The resident memory, in bytes. `None` if the system does not report it.

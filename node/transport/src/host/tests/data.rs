@@ -31,6 +31,24 @@ async fn data_streams_have_a_connection_of_their_own() {
 }
 
 #[tokio::test]
+async fn each_parallel_stream_has_a_connection_that_closes_with_its_guard() {
+    let (mut a, mut b) = (Test::start(&[TCP]).await, Test::start(&[TCP]).await);
+    let (_at_a, _at_b) = linked(&mut a, &mut b).await;
+    let mut all = Vec::new();
+    for _ in 0..2 {
+        let (near, guard) = within(a.host.open_parallel(b.id(), b.addresses.clone())).await.expect("opened");
+        let far = b.wait(|event| if let HostEvent::Library { stream, .. } = event { Some(stream) } else { None }).await;
+        all.push((near, far, guard));
+    }
+    let (_near, mut far, guard) = all.remove(0);
+    drop(guard);
+    assert!(!matches!(within(far.read(&mut [0])).await, Ok(1..)), "it ends");
+    let (near, far, _) = &mut all[0];
+    pass(near, far, b"still there").await;
+    assert!(within(a.host.open_parallel(b.id(), Vec::new())).await.is_none(), "the link is no substitute");
+}
+
+#[tokio::test]
 async fn data_streams_fall_back_to_the_link() {
     let (mut a, mut b) = (Test::start(&[]).await, Test::start(&[TCP]).await);
     let (_at_a, _at_b) = linked(&mut a, &mut b).await;

@@ -30,6 +30,7 @@ use super::{
     keepalive::{Keepalive, Periods, Step},
     session::{Body, Session, StreamId},
 };
+use crate::host::low_water::{lacking, lacking_bytes};
 
 /// The size of one read from the socket for a stream that nobody is reading at the moment. Such data is buffered.
 const BUFFERED_READ_BYTES: usize = 64 * 1024;
@@ -245,7 +246,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
             let read = match &mut direct {
                 Some(direct) if direct.buffer.len() == count => return count,
                 Some(Direct { stream, buffer }) if self.is_direct(*stream) => {
-                    let read = self.read_body(&mut buffer[count..]);
+                    let read = self.read_body(&mut buffer[count..], lacking_bytes().saturating_sub(count));
                     count += if let Poll::Ready(Ok(read)) = read { read } else { 0 };
                     read
                 }
@@ -280,7 +281,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
     fn read_header(&mut self, now: Instant) -> Poll<io::Result<usize>> {
         let Some(io) = &mut self.io else { return Poll::Ready(Ok(0)) };
         let (header, filled) = &mut self.header;
-        let read = ready!(Pin::new(io).poll_read(&mut Context::from_waker(&self.on_readable), &mut header[*filled..]))?;
+        let mut cx = Context::from_waker(&self.on_readable);
+        let read = ready!(lacking(0, || Pin::new(io).poll_read(&mut cx, &mut header[*filled..])))?;
         *filled += read;
         if *filled == HEADER_BYTES {
             *filled = 0;
@@ -300,11 +302,12 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         Poll::Ready(Ok(read))
     }
 
-    /// Reads part of the incoming payload.
-    fn read_body(&mut self, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    /// Reads part of the incoming payload, for a reader that lacks `wanted` bytes.
+    fn read_body(&mut self, buffer: &mut [u8], wanted: usize) -> Poll<io::Result<usize>> {
         let (Some(io), Some(body)) = (&mut self.io, &mut self.body) else { return Poll::Ready(Ok(0)) };
         let most = buffer.len().min(body.left);
-        let read = ready!(Pin::new(io).poll_read(&mut Context::from_waker(&self.on_readable), &mut buffer[..most]))?;
+        let mut cx = Context::from_waker(&self.on_readable);
+        let read = ready!(lacking(wanted.min(body.left), || Pin::new(io).poll_read(&mut cx, &mut buffer[..most])))?;
         body.left -= read;
         if body.left == 0 {
             let body = self.body.take().expect("it was just read");
@@ -317,11 +320,11 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
     fn buffer_body(&mut self) -> Poll<io::Result<usize>> {
         let Some(Body { stream, left, .. }) = self.body else { return Poll::Ready(Ok(0)) };
         let Some(mut kept) = self.session.take_received(stream) else {
-            return self.read_body(&mut [0; DISCARDED_READ_BYTES]);
+            return self.read_body(&mut [0; DISCARDED_READ_BYTES], 0);
         };
         let before = kept.len();
         kept.resize(before + left.min(BUFFERED_READ_BYTES), 0);
-        let read = self.read_body(&mut kept[before..]);
+        let read = self.read_body(&mut kept[before..], 0);
         kept.truncate(before + if let Poll::Ready(Ok(read)) = read { read } else { 0 });
         self.session.restore_received(stream, kept);
         read

@@ -29,8 +29,8 @@ const OUT_BYTES_MAX: usize = 64 * 1024;
 /// The round trip is measured this often.
 const PING_EVERY: Duration = Duration::from_secs(10);
 /// A window grows if half of it is consumed within this time, even if the round trip is much shorter. This allows for a
-/// reader that is briefly busy.
-const GROWTH_TIME_MIN: Duration = Duration::from_millis(10);
+/// reader that is briefly busy, and for window updates that wait in the queue of a full uplink.
+const GROWTH_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// The id of a stream within its connection.
 pub(super) type StreamId = u32;
