@@ -1,13 +1,20 @@
 //! A parallel map: spreads blocking work on many small items, such as a `stat` of each file, over a few threads.
 
-use std::{num::NonZero, panic::resume_unwind, thread};
+use std::{num::NonZero, panic::resume_unwind, sync::LazyLock, thread};
 
-/// Maximum number of threads.
+/// Maximum number of threads for work on folders. More would wait for each other in the kernel.
 const THREADS_MAX: usize = 4;
 
-/// The number of threads to use, the caller's included.
+/// The number of processors that this process may use.
+pub(crate) fn cores() -> usize {
+    // Finding it out reads several files of the control group.
+    static CORES: LazyLock<usize> = LazyLock::new(|| thread::available_parallelism().map_or(1, NonZero::get));
+    *CORES
+}
+
+/// The number of threads for work on folders, the caller's included.
 pub(crate) fn threads() -> usize {
-    thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
+    cores().min(THREADS_MAX)
 }
 
 /// Runs `work` on up to `count` threads at once, and on the caller's in any case. The caller's result is the first. Blocks.

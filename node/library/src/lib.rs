@@ -34,6 +34,7 @@ pub mod path;
 pub mod piece;
 pub mod push;
 mod records;
+pub mod reorder;
 mod repositories;
 mod rolling_checksum;
 pub mod scan;
@@ -46,6 +47,7 @@ mod transfer;
 pub mod unpack;
 pub mod version_file;
 pub mod wire;
+pub mod write_mode;
 pub use batches::SpaceNeed;
 pub use changes::{Change, Changes, Removal, Terms};
 pub use download::ring::FOLLOWED;
@@ -80,6 +82,7 @@ pub use transaction::received::{
 pub use transfer::{
     Sender, Subject, TransferName,
     audience::{Audience, Availability, Known, Names},
+    limit::{Resource, Usage},
     receiver_state::{AfterAttempt, BeforePlan, DiskSpace, PausedDownload, ReceiverState, SpaceDemand, Work},
     recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
     rounds::{Condition, Ending, Rounds, Step},

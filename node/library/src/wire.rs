@@ -4,10 +4,14 @@
 //! length of its body (u32 BE), and the body:
 //! - control: a [`Request`] or a [`Response`] as CBOR;
 //! - chunk: the request's id (u64 BE), then bytes of the response, whose size [`Response::Blob`] has announced;
-//! - block: a [`Block`], then bytes of the piece in its [`Encoding`].
+//! - block: a [`Block`], then bytes of the piece in its [`Encoding`];
+//! - offset: where the frames that follow on this connection lie among all responses (u64 BE), or [`NO_MORE_FRAMES`].
 //!
 //! The requester chooses the request ids, in increasing order. Requests for pieces are answered one after the other,
 //! and the pieces of a request are sent in order. Every frame has a size limit.
+//!
+//! The responses may be spread over parallel connections ([`Response::Connect`]). They still form one sequence, in which a
+//! frame's offset is the size of all before it, without the offset frames.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_bytes::ByteArray;
@@ -15,7 +19,7 @@ use serde_bytes::ByteArray;
 use banyan_gossip::PeerId;
 
 use crate::{
-    Buckets, DescriptionId, Outcome, TABLE_BYTES_MAX,
+    Buckets, DescriptionId, Outcome, TABLE_BYTES_MAX, Usage,
     catalog::CATALOG_BYTES_MAX,
     compression::Encoding,
     manifest::{MANIFEST_BYTES_MAX, PackageId},
@@ -39,6 +43,8 @@ pub const FOLLOW_SELECTIONS_MAX: usize = 256;
 pub const BLOCK_HEAD_BYTES: usize = 21;
 /// Size of a chunk's header, in bytes.
 pub const CHUNK_HEAD_BYTES: usize = 8;
+/// The offset that ends a parallel connection. An end without it means that frames may be lost.
+pub const NO_MORE_FRAMES: u64 = u64::MAX;
 
 /// The peer has violated the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +72,8 @@ pub enum Kind {
     Chunk,
     /// Bytes of a piece.
     Block,
+    /// The offset of the next frame on this connection.
+    Offset,
 }
 
 /// The header of a frame.
@@ -101,6 +109,8 @@ pub enum Request {
     Install { id: u64 },
     /// Cancels the push with this `id`. The peer removes the fetched data, unless the package is already in place.
     Withdraw { id: u64 },
+    /// The only request on a parallel connection. The connection carries responses of the stream that has this `session`.
+    Join { session: u64 },
 }
 
 /// What a [`Request::Query`] requests. The answer is a blob, or [`Response::Gone`].
@@ -152,6 +162,8 @@ pub struct PushReport {
     pub remark: String,
     /// What the last transfer of the package has changed.
     pub outcome: Option<Outcome>,
+    /// How busy the target has been since that transfer began.
+    pub usage: Option<Usage>,
 }
 
 /// Where a node has put something that was pushed, as an absolute path.
@@ -209,6 +221,8 @@ pub enum Response {
     Gone { id: u64 },
     /// The peer's progress with a pushed package.
     Push { id: u64, state: PushState },
+    /// Answers no request. Asks for `count` further connections that each begin with [`Request::Join`].
+    Connect { session: u64, count: u8 },
 }
 
 /// The header of a block.
@@ -245,6 +259,7 @@ impl Head {
             0 => (Kind::Control, 1, CONTROL_BYTES_MAX),
             1 => (Kind::Chunk, CHUNK_HEAD_BYTES as u32 + 1, (CHUNK_HEAD_BYTES + CHUNK_BYTES) as u32),
             2 => (Kind::Block, BLOCK_HEAD_BYTES as u32 + 1, BLOCK_HEAD_BYTES as u32 + BLOCK_BYTES),
+            3 => (Kind::Offset, 8, 8),
             other => return Err(WireError::Kind(other)),
         };
         if bytes < least || bytes > most { Err(WireError::Length(bytes)) } else { Ok(Self { kind, bytes }) }
@@ -356,6 +371,12 @@ pub fn put_chunk(out: &mut Vec<u8>, id: u64, bytes: &[u8]) {
     put_head(out, Kind::Chunk, CHUNK_HEAD_BYTES + bytes.len());
     out.extend_from_slice(&id.to_be_bytes());
     out.extend_from_slice(bytes);
+}
+
+/// Appends an offset frame.
+pub fn put_offset(out: &mut Vec<u8>, offset: u64) {
+    put_head(out, Kind::Offset, 8);
+    out.extend_from_slice(&offset.to_be_bytes());
 }
 
 impl Block {
@@ -494,7 +515,8 @@ mod tests {
             head[1..].copy_from_slice(&bytes.to_be_bytes());
             Head::decode(head)
         };
-        assert_eq!(head(3, 9), Err(WireError::Kind(3)));
+        assert_eq!(head(3, 9), Err(WireError::Length(9)));
+        assert_eq!(head(4, 9), Err(WireError::Kind(4)));
         assert_eq!(head(0, CONTROL_BYTES_MAX + 1), Err(WireError::Length(CONTROL_BYTES_MAX + 1)));
         assert!(head(1, 128 * 1024 + 8).is_ok() && head(1, 128 * 1024 + 9).is_err() && head(1, 8).is_err());
         assert!(head(2, 128 * 1024 + 21).is_ok() && head(2, 128 * 1024 + 22).is_err() && head(2, 21).is_err());

@@ -14,6 +14,7 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
+use banyan_files::library::Stage;
 use banyan_proto::views::{TrackHere, problems::Problem};
 use banyan_runtime::{
     Node,
@@ -207,6 +208,23 @@ async fn register_library(registry: &mut Registry, node: &Node) {
     registry.register("library_jobs", "Running and recently finished jobs, by state", states);
     let help = "Current throughput of jobs in bytes per second";
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
+    let (meters, stages) = (library.meters(), Family::<Label, Counter<f64, AtomicU64>>::default());
+    for (stage, name) in Stage::ALL {
+        stages.get_or_create(&[("stage", name)]).inc_by(meters.stage_time(stage).as_secs_f64());
+    }
+    registry.register_with_unit("library_stage", "Processor time of file transfers, by stage", Unit::Seconds, stages);
+    let (help, busy) = ("Time in which a disk was at work for file transfers", meters.disk_time().as_secs_f64());
+    registry.register_with_unit("library_disk_busy", help, Unit::Seconds, ConstCounter::new(busy));
+    let ((sent, received), bytes) = (meters.bytes(), Family::<Label, Counter>::default());
+    for (direction, count) in [("out", sent), ("in", received)] {
+        bytes.get_or_create(&[("direction", direction)]).inc_by(count);
+    }
+    registry.register_with_unit(
+        "library_wire",
+        "Bytes of file transfers after compression, by direction",
+        Unit::Bytes,
+        bytes,
+    );
 }
 
 /// Registers the metrics of topics and requests. Topic names are not used as metric labels: there may be 100,000 topics.

@@ -5,6 +5,8 @@
 
 #[cfg(unix)]
 mod disk_sync;
+#[cfg(target_os = "linux")]
+mod large_writes;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -33,6 +35,8 @@ pub(crate) use windows::{keeps_inodes, name_of, text_of};
 
 use crate::parallel::on_threads;
 
+/// The alignment in memory that direct I/O needs on all common disks.
+pub(crate) const DIRECT_ALIGNMENT: usize = 4096;
 /// Maximum number of files that are synced concurrently.
 const SYNC_THREADS: usize = 16;
 

@@ -25,6 +25,9 @@ use rustix::{
     process::{Gid, Uid, getegid, geteuid, getgroups},
 };
 
+#[cfg(target_os = "linux")]
+use {super::large_writes, banyan_library::write_mode::WriteMode};
+
 use super::{disk_sync::DiskSync, sync_together};
 use crate::parallel::in_parts;
 
@@ -40,6 +43,9 @@ pub struct FsStore {
     /// The user whose rights this process has.
     user: Uid,
     disk_sync: DiskSync,
+    /// Whether the file system gains by the [`WriteMode`]s.
+    #[cfg(target_os = "linux")]
+    has_write_modes: bool,
 }
 
 /// An open file of the store.
@@ -75,6 +81,8 @@ impl FsStore {
         Ok(Self {
             has_lasting_inodes: has_lasting_inodes(&root),
             disk_sync: DiskSync::new(&root),
+            #[cfg(target_os = "linux")]
+            has_write_modes: large_writes::is_suited(&root),
             root,
             path: path.to_owned(),
             read_only,
@@ -341,6 +349,12 @@ impl Store for FsStore {
 
     fn write_at(&self, file: &FsFile, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
         file.file.write_all_at(bytes, offset).map_err(|error| StoreError::from_io(&file.path, error))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_parts(&self, file: &FsFile, offset: u64, parts: &[&[u8]], mode: WriteMode) -> Result<(), StoreError> {
+        large_writes::write(&file.file, offset, parts, self.has_write_modes.then_some(mode))
+            .map_err(|error| StoreError::from_io(&file.path, error))
     }
 
     fn set_len(&self, file: &FsFile, len: u64) -> Result<(), StoreError> {

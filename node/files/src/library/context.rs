@@ -17,6 +17,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     error::LibraryError,
+    meters::Meters,
     port::{IncomingStream, LibraryHandle, Port},
 };
 
@@ -29,6 +30,7 @@ pub(crate) struct Context {
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
     pub(crate) pace: SharedPace,
+    pub(crate) meters: Arc<Meters>,
     /// In tests: tampers with the responses to peers.
     #[cfg(feature = "fault-injection")]
     pub(crate) hooks: super::fault_injection::Hooks,
@@ -47,6 +49,7 @@ impl Context {
             data_dir: data_dir.map(Path::to_owned),
             stop: CancellationToken::new(),
             pace: SharedPace::new(Instant::now()),
+            meters: Arc::default(),
             #[cfg(feature = "fault-injection")]
             hooks: super::fault_injection::Hooks::default(),
             tasks: TaskTracker::new(),

@@ -32,6 +32,7 @@ pub trait Tamper: Any + Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub(crate) struct Hooks {
     pub(crate) tamper: OnceLock<Box<dyn Tamper>>,
+    pub(crate) connections: OnceLock<fn() -> usize>,
     pub(crate) has_seen_wrong_manifest: AtomicBool,
 }
 
@@ -39,6 +40,11 @@ pub(crate) struct Hooks {
 pub fn tamper_of<T: Tamper + Default>(library: &Library) -> &T {
     let tamper: &dyn Any = &**library.cx.hooks.tamper.get_or_init(|| Box::new(T::default()));
     tamper.downcast_ref().expect("a test uses one type")
+}
+
+/// Lets `count` say at any moment on how many connections `library` serves each peer, whatever they gain.
+pub fn force_connections(library: &Library, count: fn() -> usize) {
+    library.cx.hooks.connections.get_or_init(|| count);
 }
 
 /// Whether `library` has caught a peer with a wrong manifest.

@@ -29,6 +29,7 @@ mod exchange;
 pub mod fault_injection;
 mod jobs;
 mod legacy;
+mod meters;
 mod packages;
 pub mod port;
 mod receiver;
@@ -63,6 +64,7 @@ use self::{
 pub use self::{
     error::LibraryError,
     jobs::Kind,
+    meters::{Meters, Stage},
     packages::{FolderState, ID_DIGITS_MIN, Links, Listing, ReadRequest, SavedFolders, Selector, Unread},
     receiver::RemoveRecording,
     records::set_records_aside,
@@ -162,6 +164,11 @@ impl Library {
     /// Lets `remove` delete this node's recordings.
     pub fn set_recorder(&self, remove: RemoveRecording) {
         let _ = self.receiver.recorder.0.set(remove);
+    }
+
+    /// The time that the stages of all transfers have taken.
+    pub fn meters(&self) -> &Meters {
+        &self.cx.meters
     }
 
     /// Whether any folder has been shared since the node started.

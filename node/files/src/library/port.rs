@@ -25,6 +25,8 @@ use super::error::LibraryError;
 const REQUESTS_MAX: usize = 64;
 /// Timeout for establishing a link.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the answer to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the library may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,6 +84,8 @@ pub enum LibraryRequest {
     },
     /// Includes these peers in the next check for saturated links. The reply lists those whose paths have a queue.
     WatchPaths(Vec<PeerId>, oneshot::Sender<Vec<PeerId>>),
+    /// Probes a linked peer. The reply is the time by which the round trip exceeds that of the idle path.
+    QueueDelay(PeerId, oneshot::Sender<Duration>),
     /// Reports the package bytes sent to each peer since the last report.
     Served(BTreeMap<PeerId, u64>),
     /// Sets the library digest in this node's row.
@@ -195,6 +199,11 @@ impl Port {
         self.request(|reply| LibraryRequest::WatchPaths(peers, reply)).await.unwrap_or_default()
     }
 
+    /// See [`LibraryRequest::QueueDelay`]. `None` if the peer does not answer in time.
+    pub(crate) async fn queue_delay(&self, peer: PeerId) -> Option<Duration> {
+        timeout(PROBE_TIMEOUT, self.request(|reply| LibraryRequest::QueueDelay(peer, reply))).await.ok()?
+    }
+
     /// All peers that the node knows, including those that are dead or have left.
     pub(crate) async fn peers(&self) -> Option<Vec<Peer>> {
         self.request(LibraryRequest::Peers).await
@@ -219,5 +228,10 @@ impl Port {
 
     pub(crate) async fn open(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Result<Stream, OpenError> {
         self.host.open_library(peer, addresses).await
+    }
+
+    /// See [`Host::open_parallel`].
+    pub(crate) async fn open_parallel(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Option<(Stream, impl Send)> {
+        self.host.open_parallel(peer, addresses).await
     }
 }

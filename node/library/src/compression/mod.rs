@@ -4,9 +4,9 @@
 
 mod adapter;
 
-use std::io;
+use std::cell::RefCell;
 
-use zstd::{bulk::Compressor, zstd_safe::CParameter};
+use zstd::zstd_safe::{CCtx, CParameter, DCtx, ErrorCode, compress_bound};
 
 pub use self::adapter::{Adapter, Cost, Level};
 use crate::store::ops::is_zero;
@@ -17,6 +17,12 @@ const PLANES: usize = 4;
 const SAMPLE: (usize, usize) = (4, 4096);
 /// An encoding must save this part of the bytes to be worth the receivers' work.
 const SAVING_DIVISOR: usize = 32;
+
+thread_local! {
+    // A new context asks the processor for its features, which traps in a virtual machine, and fills fresh tables.
+    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::default();
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::default();
+}
 
 /// How the bytes of a piece are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +44,16 @@ pub struct Undecodable(pub usize);
 /// The encoding and the compressed bytes of `plain`. `None` if it is to be sent as it is.
 #[must_use]
 pub fn compress(plain: &[u8], level: Level) -> Option<(Encoding, Vec<u8>)> {
-    // Zeros cost nearly nothing, and a hole in a disk image is faster than any link.
-    let level = level.number().or_else(|| is_zero(plain).then_some(1))?;
-    // The library fails only if it lacks memory.
-    let (encoding, encoded) = match prefers_planes(plain).ok()? {
-        true => (Encoding::Planes, compress_planes(plain).ok()?),
-        false => (Encoding::Zstd, zstd::bulk::compress(plain, level).ok()?),
+    let (encoding, level) = match level.number() {
+        // The library fails only if it lacks memory.
+        Some(level) => (choose(plain).ok()?, level),
+        // Zeros cost nearly nothing, and a hole in a disk image is faster than any link.
+        None => (if is_zero(plain) { Encoding::Zstd } else { Encoding::Plain }, 1),
+    };
+    let encoded = match encoding {
+        Encoding::Plain => return None,
+        Encoding::Zstd => compress_whole(plain, level).ok()?,
+        Encoding::Planes => compress_planes(plain).ok()?,
     };
     // The copy frees the room for the worst case.
     is_worth(encoded.len(), plain.len()).then(|| (encoding, encoded.as_slice().to_vec()))
@@ -54,7 +64,7 @@ pub fn compress(plain: &[u8], level: Level) -> Option<(Encoding, Vec<u8>)> {
 /// # Errors
 /// The bytes are damaged, or decode to more or fewer bytes than `plain` has.
 pub fn decompress(encoding: Encoding, encoded: &[u8], plain: &mut [u8]) -> Result<(), Undecodable> {
-    let fill = |out: &mut [u8]| match zstd::bulk::decompress_to_buffer(encoded, out) {
+    let fill = |out: &mut [u8]| match DECOMPRESSOR.with_borrow_mut(|context| context.decompress(out, encoded)) {
         Ok(bytes) if bytes == out.len() => Ok(()),
         _ => Err(Undecodable(out.len())),
     };
@@ -71,31 +81,44 @@ const fn is_worth(bytes: usize, before: usize) -> bool {
     bytes < before - before / SAVING_DIVISOR
 }
 
-/// Whether a sample of `plain` shrinks more in planes than as it is.
-fn prefers_planes(plain: &[u8]) -> io::Result<bool> {
+/// The encoding in which a sample of `plain` shrinks most.
+fn choose(plain: &[u8]) -> Result<Encoding, ErrorCode> {
     let (stretches, bytes) = SAMPLE;
     let step = plain.len() / stretches / PLANES * PLANES;
     if step < bytes {
-        return Ok(false);
+        return Ok(Encoding::Zstd);
     }
     let sample = plain.chunks_exact(step).map(|part| &part[step - bytes..]).collect::<Vec<_>>().concat();
-    Ok(is_worth(compress_planes(&sample)?.len(), zstd::bulk::compress(&sample, 1)?.len()))
+    Ok(match compress_whole(&sample, 1)?.len() {
+        // Numbers whose planes would shrink have a skewed mix of bytes, which shows as they are too.
+        whole if whole >= sample.len() => Encoding::Plain,
+        whole if is_worth(compress_planes(&sample)?.len(), whole) => Encoding::Planes,
+        _ => Encoding::Zstd,
+    })
 }
 
-fn compress_planes(plain: &[u8]) -> io::Result<Vec<u8>> {
+fn compress_whole(plain: &[u8], level: i32) -> Result<Vec<u8>, ErrorCode> {
+    let mut encoded = Vec::with_capacity(compress_bound(plain.len()));
+    // This call ignores the parameters that are set for planes.
+    COMPRESSOR.with_borrow_mut(|context| context.compress(&mut encoded, plain, level)).map(|_| encoded)
+}
+
+fn compress_planes(plain: &[u8]) -> Result<Vec<u8>, ErrorCode> {
     // Exponents hardly repeat in sequences. These settings leave little but the Huffman coder, which is faster and better here.
-    let mut compressor = Compressor::new(1)?;
-    compressor.set_parameter(CParameter::HashLog(6))?;
-    compressor.set_parameter(CParameter::MinMatch(7))?;
+    for parameter in [CParameter::CompressionLevel(1), CParameter::HashLog(6), CParameter::MinMatch(7)] {
+        COMPRESSOR.with_borrow_mut(|context| context.set_parameter(parameter))?;
+    }
     let (numbers, rest) = plain.as_chunks::<PLANES>();
     let (mut encoded, mut plane) = (Vec::with_capacity(plain.len()), Vec::with_capacity(numbers.len() + PLANES));
+    let mut frame = Vec::with_capacity(compress_bound(plane.capacity()));
     for index in 0..PLANES {
         plane.clear();
         plane.extend(numbers.iter().map(|number| (u32::from_le_bytes(*number) >> (8 * index)) as u8));
         if index == PLANES - 1 {
             plane.extend_from_slice(rest);
         }
-        encoded.extend_from_slice(&compressor.compress(&plane)?);
+        COMPRESSOR.with_borrow_mut(|context| context.compress2(&mut frame, &plane))?;
+        encoded.extend_from_slice(&frame);
     }
     Ok(encoded)
 }

@@ -72,6 +72,11 @@ pub const SOURCES_MAX: usize = 256;
 pub const CORRUPT_MAX: u32 = 2;
 /// The usual size of the window: the bytes that are requested or waiting for the disk.
 pub const WINDOW_BYTES: u64 = 64 * 1024 * 1024;
+/// The size up to which that window grows. It bounds the memory that the pieces of a download take.
+pub const WINDOW_BYTES_MAX: u64 = WINDOW_GROWTH_MAX * WINDOW_BYTES;
+const WINDOW_GROWTH_MAX: u64 = 8;
+/// The window grows to hold what arrives in this time, so that it outlasts the hesitations of a disk.
+const WINDOW_TIME: Duration = Duration::from_millis(50);
 /// Target transfer time of a span (a run of pieces in one request).
 const SPAN_TIME: Duration = Duration::from_millis(250);
 /// Spans outstanding per source; at least 2, so that the source is not idle between requests.
@@ -84,6 +89,8 @@ const TICK: Duration = Duration::from_millis(50);
 pub struct Download {
     /// Maximum bytes that are requested or waiting for the disk; at least one piece.
     window_bytes: u64,
+    /// The size of the window at low rates.
+    window_bytes_min: u64,
     rng: fastrand::Rng,
     /// The key of this node's order of pieces: the node's id, or a random key.
     me: PeerId,
@@ -125,8 +132,10 @@ impl Download {
         mut rng: fastrand::Rng,
         now: Instant,
     ) -> Self {
+        let window_bytes = window_bytes.max(PIECE_BYTES.into());
         let mut download = Self {
-            window_bytes: window_bytes.max(PIECE_BYTES.into()),
+            window_bytes,
+            window_bytes_min: window_bytes,
             me: PeerId::from_key_bytes(std::array::from_fn(|_| rng.u8(..))),
             rng,
             started: None,
@@ -169,6 +178,13 @@ impl Download {
         self.requested_bytes + self.pieces.arrived_bytes()
     }
 
+    /// Notes the number of parallel connections on which `source` sends.
+    pub fn set_connections(&mut self, source: &PeerId, count: usize) {
+        if let Some(source) = self.sources.get_mut(source) {
+            self.stale |= std::mem::replace(&mut source.connections, count) != count;
+        }
+    }
+
     /// Whether a source is itself fetching the package.
     fn others_fetch(&self) -> bool {
         self.sources.values().any(|source| source.fault.is_none() && !source.have.is_full())
@@ -209,6 +225,9 @@ impl Download {
         let late = now.saturating_duration_since(self.last_tick + TICK);
         self.last_tick = now;
         self.goodput.settle(now, true);
+        let wanted = (self.goodput.rate().unwrap_or(0.0) * WINDOW_TIME.as_secs_f64()) as u64;
+        let (least, most) = (self.window_bytes_min, WINDOW_GROWTH_MAX * self.window_bytes_min);
+        self.window_bytes = wanted.clamp(least, most).max(self.in_flight_bytes());
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         let is_starting = self.is_starting(now);
         for peer in peers {

@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::backoff;
 
 use super::{CORRUPT_MAX, Fault, PIPELINE_DEPTH, RequestId, SPAN_TIME, goodput::Goodput};
-use crate::bitfield::PieceSet;
+use crate::{bitfield::PieceSet, serve::connections::extra_depth_bytes};
 
 /// Maximum number of unanswered pieces, including cancelled ones that the source has not acknowledged.
 const SLOTS_MAX: usize = 8192;
@@ -60,6 +60,8 @@ pub(super) struct Source {
     /// Requested bytes that have neither arrived nor been cancelled.
     pub(super) outstanding: u64,
     pub(super) goodput: Goodput,
+    /// The number of parallel connections on which it sends.
+    pub(super) connections: usize,
     /// Start of the stall timer: the time when bytes last arrived, or of the first request after an idle period.
     silent_since: Instant,
     /// The time since which the source has been sending its present piece.
@@ -95,6 +97,7 @@ impl Source {
             slots: BTreeMap::new(),
             outstanding: 0,
             goodput: Goodput::default(),
+            connections: 1,
             silent_since: now,
             sending_since: now,
             stall_timeout: STALL_TIMEOUT_INITIAL,
@@ -131,7 +134,10 @@ impl Source {
         let bytes = match self.goodput.rate() {
             _ if self.failures > 0 => 0,
             None => INITIAL_REQUEST_BYTES,
-            Some(rate) => (rate * SPAN_TIME.as_secs_f64()) as u64 * u64::from(PIPELINE_DEPTH),
+            Some(rate) => {
+                (rate * SPAN_TIME.as_secs_f64()) as u64 * u64::from(PIPELINE_DEPTH)
+                    + extra_depth_bytes(self.connections)
+            }
         };
         bytes.clamp(1, window_bytes)
     }

@@ -30,8 +30,6 @@ mod turns;
 /// Maximum number of peers in one push. Each peer takes two bits of memory per piece.
 pub const PEERS_MAX: usize = 4096;
 
-/// Maximum bytes that a peer is offered beyond those that it has fetched.
-const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
 /// Minimum bytes that a peer is offered beyond those that it has fetched.
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
@@ -46,6 +44,8 @@ pub struct Offers {
     sizes: Box<[u32]>,
     /// For each piece, the number of peers that have it or were offered it.
     copies: Box<[u16]>,
+    /// No piece before this one lacks copies, so the search for a piece that was never offered begins here.
+    fresh_from: usize,
     /// For each piece, the number of peers that have it.
     had: Box<[u16]>,
     /// The pieces that a peer has got after it was offered them.
@@ -61,6 +61,8 @@ pub struct Offers {
     /// Whether the targets form a ring. A single target does not, and is offered everything at once.
     is_ring: bool,
     turn: Option<Turn>,
+    /// The number of parallel connections on which the source sends.
+    connections: usize,
 }
 
 #[derive(Debug)]
@@ -107,6 +109,7 @@ impl Offers {
         let counts: Box<[u16]> = vec![0; sizes.len()].into();
         Self {
             copies: counts.clone(),
+            fresh_from: 0,
             had: counts,
             sent: PieceSet::empty(sizes.len() as u32),
             none: PieceSet::empty(sizes.len() as u32),
@@ -117,7 +120,13 @@ impl Offers {
             targets,
             exempt: BTreeSet::new(),
             turn: None,
+            connections: 1,
         }
+    }
+
+    /// Notes the number of parallel connections on which the source sends.
+    pub const fn set_connections(&mut self, count: usize) {
+        self.connections = count;
     }
 
     /// Lets the target `peer` see all pieces for the rest of the push. The pieces that it was offered are offered to others.
@@ -202,6 +211,7 @@ impl Offers {
         if let Some(peer) = self.peers.remove(peer).filter(|_| !self.exempt.contains(peer)) {
             peer.known.iter().for_each(|piece| self.copies[piece.0 as usize] -= 1);
             peer.have.iter().for_each(|piece| self.had[piece.0 as usize] -= 1);
+            self.fresh_from = 0;
         }
     }
 
@@ -240,7 +250,8 @@ impl Offers {
     /// The next offer, as (peer, pieces). Pieces that were never offered go first, to the peer whose turn
     /// it is. After that, overdue pieces are offered a second time.
     pub fn poll_offer(&mut self, now: Instant) -> Option<(PeerId, Range<u32>)> {
-        let fresh = self.copies.iter().position(|copies| *copies == 0);
+        self.fresh_from += self.copies[self.fresh_from..].iter().take_while(|copies| **copies > 0).count();
+        let fresh = Some(self.fresh_from).filter(|first| *first < self.copies.len());
         let (id, first, most) = match fresh {
             Some(first) if self.is_ring => {
                 let (id, bytes) = self.next_fed(now)?;

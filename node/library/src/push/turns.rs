@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{AHEAD_BYTES, Offers, PEER_AHEAD_BYTES_MIN, Peer};
+use super::{Offers, PEER_AHEAD_BYTES_MIN, Peer};
+use crate::{download::WINDOW_BYTES_MAX, serve::connections::extra_depth_bytes};
 
 /// The length of the first turn, and the time that a target gets after its turn to fetch and pass on what it was offered.
 const FIRST_TURN: Duration = Duration::from_secs(3);
+/// A change of turns stalls the ring for about half a second, which is too much for a push that ends within this time.
+const LAST_TURN: Duration = Duration::from_secs(10);
 /// A target is offered what it fetches in this time.
 pub(super) const AHEAD_TIME: Duration = Duration::from_millis(500);
 
@@ -38,7 +41,7 @@ impl Turn {
     }
 
     fn ahead_bytes(&self, now: Instant) -> u64 {
-        ((self.rate(now) * AHEAD_TIME.as_secs_f64()) as u64).clamp(PEER_AHEAD_BYTES_MIN, AHEAD_BYTES)
+        ((self.rate(now) * AHEAD_TIME.as_secs_f64()) as u64).clamp(PEER_AHEAD_BYTES_MIN, WINDOW_BYTES_MAX)
     }
 }
 
@@ -59,12 +62,14 @@ impl Offers {
             && let Some((_, peer)) = self.offered().find(|(id, _)| turn.is_of(id))
             && !self.is_late(now, peer)
         {
-            let (ahead_bytes, spent) = (turn.ahead_bytes(now), now.saturating_duration_since(turn.begun));
+            let (ahead_bytes, spent) = (
+                turn.ahead_bytes(now) + extra_depth_bytes(self.connections),
+                now.saturating_duration_since(turn.begun),
+            );
             let is_alone = self.offered().nth(1).is_none();
             let unforwarded_bytes = self.unforwarded_bytes(peer);
             let is_backed_up = unforwarded_bytes > 2 * ahead_bytes;
-            // A change of turns stalls the ring for a moment, which the last seconds of a push cannot make up for.
-            let is_ending = || self.unoffered_bytes() as f64 <= turn.rate(now) * FIRST_TURN.as_secs_f64();
+            let is_ending = || self.unoffered_bytes() as f64 <= turn.rate(now) * LAST_TURN.as_secs_f64();
             if is_alone || (!is_backed_up && (spent < turn.length || is_ending())) {
                 // Half, so that the next offer arrives before the peer has fetched this one.
                 return (peer.open_bytes < ahead_bytes).then_some((turn.peer, ahead_bytes / 2));

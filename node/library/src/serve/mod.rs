@@ -2,16 +2,21 @@
 //!
 //! Each peer has its own queue and stream, so a peer that does not read does not hold up the others.
 
+pub mod connections;
+
 use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
 
 use super::{
-    download::RequestId,
+    download::{RequestId, WINDOW_BYTES_MAX},
     manifest::Manifest,
     piece::{Piece, Selection},
 };
 
 /// The maximum size of a block, in bytes.
 pub const BLOCK_BYTES: u32 = 128 * 1024;
+/// The size of each block but the last of its piece is a multiple of this. Blocks are hashed and written as they have come,
+/// which is slow with other sizes.
+pub const BLOCK_UNIT_BYTES: u32 = 16 * 1024;
 
 /// The limits of the request queues. They hold piece numbers, not data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +41,7 @@ impl Default for Config {
             peers: 64,
             peer_entries: 16_384,
             request_pieces: 8192,
-            peer_bytes: 128 * 1024 * 1024,
+            peer_bytes: 2 * WINDOW_BYTES_MAX,
             bytes: 1024 * 1024 * 1024,
             retry_after: Duration::from_millis(500),
         }

@@ -21,6 +21,7 @@ pub(crate) mod sim;
 
 use std::io;
 
+use crate::write_mode::WriteMode;
 pub use ops::{
     ReadAt, TREE_DEPTH_MAX, create_dirs, keeps_modes, path_of, read_all, remove_tree, replace_file, sync_dirs,
     sync_tree, write_new,
@@ -225,6 +226,25 @@ pub trait Store {
     /// # Errors
     /// The disk is full or fails.
     fn write_at(&self, file: &Self::File, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
+
+    /// Writes `parts` in a row from `offset`. They are large, and have no holes. A store that has no `mode` ignores it.
+    ///
+    /// # Errors
+    /// The disk is full or fails.
+    fn write_parts(
+        &self,
+        file: &Self::File,
+        mut offset: u64,
+        parts: &[&[u8]],
+        mode: WriteMode,
+    ) -> Result<(), StoreError> {
+        let _ = mode;
+        for part in parts {
+            self.write_at(file, offset, part)?;
+            offset += part.len() as u64;
+        }
+        Ok(())
+    }
 
     /// Sets the file's length. Added bytes read as zeros and take no space.
     ///

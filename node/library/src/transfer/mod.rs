@@ -8,6 +8,7 @@
 //! [`receiver_state`] is the receiver's state machine, and a [`summary`] tells other nodes what a receiver holds.
 
 pub(crate) mod audience;
+pub(crate) mod limit;
 pub(crate) mod receiver_state;
 pub(crate) mod recipient;
 pub(crate) mod rounds;

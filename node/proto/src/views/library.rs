@@ -150,6 +150,9 @@ pub struct JobView {
     /// The size of `plain_bytes` on the network, after compression.
     #[serde(default)]
     pub wire_bytes: u64,
+    /// What has limited the speed of `banyan send`, once it has ended. Missing if nothing was busy for half of the time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<LimitView>,
     /// Bytes of files per second at present, before compression.
     pub rate: f64,
     /// Estimated time remaining at the current rate, in seconds.
@@ -185,12 +188,32 @@ impl JobView {
     /// The job as a list shows it: without the fields of `banyan send`.
     #[must_use]
     pub fn brief(self) -> Self {
-        Self { changed: None, receivers: Vec::new(), skipped: Vec::new(), dry_run: false, verdict: None, ..self }
+        Self {
+            changed: None,
+            receivers: Vec::new(),
+            skipped: Vec::new(),
+            dry_run: false,
+            verdict: None,
+            limit: None,
+            ..self
+        }
     }
 }
 
 impl View for JobView {
     const SCHEMA: &'static str = "banyan.job/v1";
+}
+
+/// The resource that was busy for the longest time during a transfer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LimitView {
+    /// `network`, `disk` or `processors`.
+    pub resource: String,
+    /// The label of its node, or else that node's id. For the network, the node that was sending.
+    pub node: String,
+    /// For the network, the node that was receiving.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
 }
 
 /// A peer that a job fetches from or pushes to.

@@ -72,6 +72,8 @@ pub(crate) struct Told {
     pub(crate) manifests: u32,
     /// Bytes that it has sent under [`Lie::WaitsAfter`].
     pub(crate) bytes: u64,
+    /// Offset frames, which only parallel connections need.
+    pub(crate) offsets: usize,
     /// Bytes that it has repeated.
     pub(crate) repeated_bytes: u64,
     /// It has stopped to repeat, because nobody listens.
@@ -122,6 +124,7 @@ impl Liar {
 
     async fn falsify(&self, out: Vec<u8>, stream: &mut (dyn AsyncWrite + Unpin + Send)) -> io::Result<Vec<u8>> {
         let has_blocks = frames(&out).iter().any(|(head, _)| head.kind == Frame::Block);
+        lock(&self.told).offsets += frames(&out).iter().filter(|(head, _)| head.kind == Frame::Offset).count();
         let lie = loop {
             let changed = self.changed.notified();
             match *lock(&self.lie) {

@@ -1,12 +1,20 @@
 //! Pushing packages to several nodes.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
+use banyan_files::library::fault_injection::force_connections;
 use banyan_node::{Accept, LibraryError, Targets, views::library::JobView};
 use banyan_testkit::{asynchronous::eventually, listen_address};
 use tempfile::TempDir;
 
-use super::nodes::{Mortal, Shared, folders, package, same, select};
+use super::{
+    liar::{Liar, Lie},
+    nodes::{Mortal, Shared, folders, package, same, select},
+};
 
 /// A node that takes what is pushed.
 async fn taker(folder: &Path, bootstrap: &Shared) -> Shared {
@@ -41,6 +49,34 @@ async fn targets_are(source: &Shared, job: &JobView, state: &str, count: usize) 
         (found >= count).then_some(view)
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn package_is_whole_although_parallel_connections_come_and_go() {
+    // Each write asks a few times, so the number changes after some hundred writes.
+    fn count() -> usize {
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        [4, 8, 1, 8, 2][CALLS.fetch_add(1, Relaxed) / 1000 % 5]
+    }
+    let ([a], others) = (folders(), own_folders::<3>());
+    package(a.path(), "set", "1", 48 << 20);
+    let source = Shared::start(a.path(), None).await;
+    source.has("set", "1", Some("complete")).await;
+    force_connections(&source.library(), count);
+    Liar::of(&source.library()).set(Lie::Nothing);
+    let mut takers = Vec::new();
+    for folder in &others {
+        takers.push(taker(folder.path(), &source).await);
+        force_connections(&takers[takers.len() - 1].library(), count);
+    }
+    knows_sharers(&source, 3).await;
+    source.done(source.library().push(&select("set"), &Targets::All, None).await).await;
+    for taker in &takers {
+        assert!(same(&a.path().join("set"), &taker.folder.join("set")));
+        let job = taker.library().jobs().await.expect("it runs").jobs.pop().expect("it fetched");
+        assert!(job.sources.iter().all(|source| !source.state.starts_with("quarantined")), "{job:?}");
+    }
+    assert!(Liar::of(&source.library()).told().offsets > 0, "all frames went on one connection");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,10 +21,7 @@ use banyan_system::{lock, logging};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{
-    buffers::Buffers,
-    encoded::{Cache, Encoded, rest_of_segment},
-};
+use super::encoded::{Codec, Encoded, rest_of_segment};
 
 /// The in-transit pieces of one download. They share their memory with the pieces that wait for the disk.
 #[derive(Debug)]
@@ -119,6 +116,10 @@ impl Prefix {
         }
     }
 
+    pub(super) fn is_whole(&self) -> bool {
+        self.of.is_some_and(|(_, format)| self.bytes == format.bytes as usize)
+    }
+
     fn is_half_there(&self) -> bool {
         self.of.is_some_and(|(_, format)| self.bytes >= format.bytes as usize / 2)
     }
@@ -138,15 +139,15 @@ impl Drop for Arriving {
 
 impl Received {
     /// Decompresses and verifies the piece. If it is right, its last bytes are forwarded, and it is cached for later requests.
-    pub(super) fn verify(&mut self, manifest: &Manifest, buffers: &Buffers, cache: &Cache) -> Option<Verified<Bytes>> {
-        let verified = self.encoded.verify((manifest, self.selection), buffers);
+    pub(super) fn verify(&mut self, manifest: &Manifest, codec: &Codec) -> Option<Verified<Bytes>> {
+        let verified = self.encoded.verify((manifest, self.selection), codec);
         let verified = verified
             .inspect_err(|error| logging::warn!(source = %self.source, %error, "a source sent a wrong piece"))
             .ok()?;
         if let Some(attempt) = &mut self.attempt {
             attempt.complete(&self.encoded.segments);
         }
-        cache.insert((manifest.id(), self.selection), &self.encoded);
+        codec.cache.insert((manifest.id(), self.selection), &self.encoded);
         Some(verified)
     }
 }
@@ -245,16 +246,6 @@ impl CutThrough {
 }
 
 impl Attempt {
-    /// The number of bytes that were forwarded.
-    pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Whether a peer has asked for the piece.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.prefix.receiver_count() > 0
-    }
-
     /// Forwards the next `bytes`, which must not end the piece.
     pub(super) fn forward(&mut self, bytes: Bytes) {
         self.bytes += bytes.len();

@@ -5,7 +5,7 @@
 //! the pieces that are [in transit](super::cut_through).
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
@@ -13,38 +13,45 @@ use banyan_library::{
     PieceWrite, Synced, Verified, Written,
     download::Input,
     transaction::{self, TransactionError},
+    write_mode::{WriteMode, WriteModes},
 };
 use banyan_system::{lock, spawn, spawn_blocking};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-use super::{buffers::Buffers, cut_through::Received, encoded::Cache, fetcher::Sink};
+use super::{cut_through::Received, encoded::Codec, fetcher::Sink};
 use crate::{
     fs_store::FsStore,
-    library::{error::LibraryError, packages::Partial},
+    library::{error::LibraryError, meters::Stage, packages::Partial},
     parallel,
 };
 
 /// A thread writes at most this many bytes, or this many extents, before the download hears of them.
-const BATCH_BYTES_MAX: u32 = 4 * 1024 * 1024;
+const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const BATCH_EXTENTS_MAX: usize = 256;
+/// The number of threads that write directly. They mostly wait for the disk, so it does not depend on the cores.
+const DIRECT_WRITERS: usize = 8;
 
 /// A download on this machine's disk.
 pub(crate) type DiskDownload = transaction::Download<FsStore>;
 
+/// A verified piece, and its write.
+type Queued = (Received, PieceWrite<FsStore, Bytes>);
+
 /// The pieces on their way to the disk. The download's window bounds their size.
 pub(crate) struct Disk {
-    buffers: Buffers,
-    cache: Cache,
+    codec: Codec,
     download: DiskDownload,
     partial: Arc<Partial>,
     /// Whether peers are expected to read the pieces.
     is_read: bool,
-    queue: VecDeque<(Received, PieceWrite<FsStore, Bytes>)>,
-    /// The files that are being written. A second writer would only wait for the kernel's lock on the file.
-    busy_files: BTreeSet<usize>,
-    idle_writers: usize,
+    queue: VecDeque<Queued>,
+    /// The size of the pieces in the queue and with the writers.
+    unwritten_bytes: u64,
+    modes: WriteModes,
+    /// The threads that are writing, by a number of their own: the mode of each, and its files.
+    writers: BTreeMap<u64, (WriteMode, Vec<usize>)>,
     is_syncing: bool,
     working: FuturesUnordered<BoxFuture<'static, Done>>,
     results: Vec<Input>,
@@ -53,17 +60,16 @@ pub(crate) struct Disk {
 /// Finished work.
 enum Done {
     Verified(Received, Option<Verified<Bytes>>),
-    /// Each piece with the index of its first file.
-    Written(Vec<(Received, usize, Result<Written, TransactionError>)>),
+    /// The number of the writer, the bytes that it was given, and its pieces.
+    Written(u64, u64, Vec<(Received, Result<Written, TransactionError>)>),
     Synced(Result<Synced<FsStore>, TransactionError>),
 }
 
 impl Sink for Disk {
     fn store(&mut self, mut received: Received) {
-        let (manifest, buffers, cache) =
-            (Arc::clone(self.download.manifest()), self.buffers.clone(), self.cache.clone());
+        let (manifest, codec) = (Arc::clone(self.download.manifest()), self.codec.clone());
         let verify = async move {
-            let verified = received.verify(&manifest, &buffers, &cache);
+            let verified = received.verify(&manifest, &codec);
             Done::Verified(received, verified)
         };
         self.working.push(Box::pin(spawn(verify).then(joined)));
@@ -94,21 +100,16 @@ impl Sink for Disk {
 
 impl Disk {
     /// `is_read` says that peers are expected to fetch the pieces from this node.
-    pub(super) fn new(
-        (buffers, cache): (Buffers, Cache),
-        download: DiskDownload,
-        partial: Arc<Partial>,
-        is_read: bool,
-    ) -> Self {
+    pub(super) fn new(codec: Codec, download: DiskDownload, partial: Arc<Partial>, is_read: bool) -> Self {
         Self {
-            buffers,
-            cache,
+            codec,
             download,
             partial,
             is_read,
             queue: VecDeque::new(),
-            busy_files: BTreeSet::new(),
-            idle_writers: parallel::threads(),
+            unwritten_bytes: 0,
+            modes: WriteModes::default(),
+            writers: BTreeMap::new(),
             is_syncing: false,
             working: FuturesUnordered::new(),
             results: Vec::new(),
@@ -134,44 +135,51 @@ impl Disk {
     }
 
     fn start_writes(&mut self) {
-        while self.idle_writers > 0 {
-            let batch = self.take_batch();
+        let mode = self.modes.mode(self.unwritten_bytes);
+        while self.writers.len() < if mode == WriteMode::Direct { DIRECT_WRITERS } else { parallel::threads() } {
+            let (batch, bytes) = self.take_batch(mode);
             if batch.is_empty() {
                 return;
             }
-            self.busy_files.extend(batch.iter().map(|(_, write)| first_file(write)));
-            self.idle_writers -= 1;
+            let writer = self.writers.last_key_value().map_or(0, |(last, _)| last + 1);
+            self.writers.insert(writer, (mode, batch.iter().map(|(_, write)| first_file(write)).collect()));
+            let meters = Arc::clone(&self.codec.meters);
             let write = move || {
-                Done::Written(
-                    batch.into_iter().map(|(received, write)| (received, first_file(&write), write.run())).collect(),
-                )
+                let written = batch.into_iter().map(|(received, write)| (received, write.run(mode)));
+                Done::Written(writer, bytes, meters.time(Stage::Write, || written.collect()))
             };
             self.working.push(Box::pin(spawn_blocking(write).then(joined)));
         }
     }
 
-    /// Dequeues the oldest writes to files that are not busy.
-    fn take_batch(&mut self) -> Vec<(Received, PieceWrite<FsStore, Bytes>)> {
+    /// Dequeues the oldest writes that can begin in `mode`. Returns them with their size.
+    fn take_batch(&mut self, mode: WriteMode) -> (Vec<Queued>, u64) {
+        // Through the cache, a second writer would only wait for the kernel's lock on the file. And the two modes must not
+        // meet in one file, or the cache might keep stale pages.
+        let excluding = self.writers.values().filter(|(other, _)| [mode, *other].contains(&WriteMode::Cached));
+        let busy_files: Vec<usize> = excluding.flat_map(|(_, files)| files).copied().collect();
         let (mut batch, mut bytes, mut extents, mut index) = (Vec::new(), 0, 0, 0);
         while bytes < BATCH_BYTES_MAX
             && extents < BATCH_EXTENTS_MAX
             && let Some((_, write)) = self.queue.get(index)
         {
-            if self.busy_files.contains(&first_file(write)) {
+            if busy_files.contains(&first_file(write)) {
                 index += 1;
             } else {
-                bytes += write.locations().map(|at| at.bytes).sum::<u32>();
+                bytes += bytes_of(write);
                 extents += write.locations().len();
                 batch.extend(self.queue.remove(index));
             }
         }
-        batch
+        (batch, bytes)
     }
 
     fn start_checkpoint(&mut self) -> Result<(), LibraryError> {
         let step = self.download.begin_checkpoint(self.is_read)?;
         self.is_syncing = true;
-        self.working.push(Box::pin(spawn_blocking(move || Done::Synced(step.run())).then(joined)));
+        let meters = Arc::clone(&self.codec.meters);
+        let sync = move || Done::Synced(meters.time(Stage::Write, || step.run()));
+        self.working.push(Box::pin(spawn_blocking(sync).then(joined)));
         Ok(())
     }
 
@@ -181,9 +189,17 @@ impl Disk {
                 self.results.push(Input::Corrupt { source, piece: selection.piece });
             }
             Done::Verified(received, Some(verified)) => {
-                self.queue.push_back((received, self.download.begin_write(verified)?));
+                let write = self.download.begin_write(verified)?;
+                self.unwritten_bytes += bytes_of(&write);
+                self.queue.push_back((received, write));
             }
-            Done::Written(batch) => self.on_written(batch)?,
+            Done::Written(writer, bytes, batch) => {
+                if let Some((mode, _)) = self.writers.remove(&writer) {
+                    self.unwritten_bytes -= bytes;
+                    self.modes.on_written(Instant::now().into_std(), (mode, bytes), self.unwritten_bytes);
+                }
+                self.on_written(batch)?;
+            }
             Done::Synced(result) => {
                 self.is_syncing = false;
                 self.download.end_checkpoint(result)?;
@@ -194,12 +210,10 @@ impl Disk {
 
     fn on_written(
         &mut self,
-        batch: Vec<(Received, usize, Result<Written, TransactionError>)>,
+        batch: Vec<(Received, Result<Written, TransactionError>)>,
     ) -> Result<(), TransactionError> {
         let (now, mut result) = (Instant::now().into_std(), Ok(()));
-        self.idle_writers += 1;
-        for (received, file, written) in batch {
-            self.busy_files.remove(&file);
+        for (received, written) in batch {
             match written {
                 Ok(written) => {
                     self.download.end_write(now, written);
@@ -225,6 +239,10 @@ impl Disk {
 /// The index of the first file that `write` goes to. A piece that has several files shares none of them with another piece.
 fn first_file(write: &PieceWrite<FsStore, Bytes>) -> usize {
     write.locations().next().map_or(0, |at| at.file)
+}
+
+fn bytes_of(write: &PieceWrite<FsStore, Bytes>) -> u64 {
+    write.locations().map(|at| u64::from(at.bytes)).sum()
 }
 
 /// The result of a task or thread. It has none only if the runtime is shutting down, which then drops the caller too.

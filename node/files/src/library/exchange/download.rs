@@ -26,6 +26,7 @@ use super::{
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
+    meters::Stage,
     packages::Partial,
 };
 
@@ -50,13 +51,15 @@ impl Exchange {
             fetcher.planner.handle_input(Instant::now(), Input::Misbehaved { source });
         }
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
-        let mut disk = Disk::new((self.buffers.clone(), self.cache.clone()), download, Arc::clone(partial), !is_alone);
+        let mut disk = Disk::new(self.codec.clone(), download, Arc::clone(partial), !is_alone);
         let congested = CongestedSeeders::default();
         let fetch = Fetch { exchange: Arc::clone(self), job: Arc::clone(job), fetcher, congested };
         let gone =
             || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
-        let outcome = partial.root.closed_token.run_until_cancelled(fetch.run(&mut disk)).await;
+        let fetching = self.cx.meters.time_task(Stage::Schedule, fetch.run(&mut disk));
+        let outcome = partial.root.closed_token.run_until_cancelled(fetching).await;
         let download = disk.finish().await;
+        self.codec.buffers.release();
         outcome.unwrap_or_else(|| Err(gone()))?;
         download
     }

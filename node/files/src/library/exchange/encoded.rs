@@ -19,6 +19,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
 use super::buffers::Buffers;
+use crate::library::meters::{Meters, Stage};
 
 /// The limits of the cache: (pieces, bytes).
 const CACHED_MAX: (usize, usize) = (1024, 32 * 1024 * 1024);
@@ -30,6 +31,14 @@ const CACHED_FOR: Duration = Duration::from_secs(10);
 pub(crate) struct Encoded {
     pub(super) format: Format,
     pub(super) segments: Vec<Bytes>,
+}
+
+/// What it takes to encode and decode pieces. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Codec {
+    pub(super) buffers: Buffers,
+    pub(super) cache: Cache,
+    pub(super) meters: Arc<Meters>,
 }
 
 /// The compressed pieces that this node has received or made last, the oldest first. It passes them on as they are.
@@ -55,15 +64,16 @@ impl Encoded {
     pub(super) fn verify(
         &self,
         (manifest, selection): (&Manifest, Selection),
-        buffers: &Buffers,
+        Codec { buffers, meters, .. }: &Codec,
     ) -> Result<Verified<Bytes>, Box<dyn Error>> {
         let mut parts = self.segments.clone();
         if self.format.encoding != Encoding::Plain {
             let mut plain = buffers.take(selection.bytes(manifest) as usize);
-            compression::decompress(self.format.encoding, &parts.concat(), &mut plain)?;
+            meters
+                .time(Stage::Compress, || compression::decompress(self.format.encoding, &parts.concat(), &mut plain))?;
             parts = vec![plain.freeze()];
         }
-        Ok(Verified::new(manifest, selection.extents(manifest), parts)?)
+        Ok(meters.time(Stage::Hash, || Verified::new(manifest, selection.extents(manifest), parts))?)
     }
 }
 

@@ -229,7 +229,8 @@ impl Fetcher {
                 self.carry_out(now);
                 self.detach(&source, Command::Detach(self.id));
             }
-            SourceEvent::Block { request, piece, traffic, whole } => {
+            SourceEvent::Block { request, piece, traffic, whole, connections } => {
+                self.planner.set_connections(&source, connections);
                 self.exchange.cx.pace.note_moved(traffic.wire_bytes);
                 self.traffic += traffic;
                 self.received_at = tokio::time::Instant::now();

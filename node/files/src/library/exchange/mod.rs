@@ -29,9 +29,7 @@ use banyan_library::{manifest::PackageId, push::Offers};
 use banyan_system::lock;
 use tokio::sync::watch;
 
-use self::{
-    buffers::Buffers, client::Clients, cut_through::CutThrough, encoded::Cache, lists::Lists, server::Sessions,
-};
+use self::{client::Clients, cut_through::CutThrough, encoded::Codec, lists::Lists, server::Sessions};
 pub(crate) use self::{
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     disk::DiskDownload,
@@ -48,8 +46,7 @@ pub(crate) struct Exchange {
     packages: Arc<Packages>,
     clients: Clients,
     sessions: Sessions,
-    buffers: Buffers,
-    cache: Cache,
+    codec: Codec,
     lists: Lists,
     running: Mutex<Running>,
     /// Signals that peers have news which should not wait for the next periodic notification.
@@ -66,12 +63,11 @@ struct Running {
 impl Exchange {
     pub(crate) fn new(cx: Arc<Context>, packages: Arc<Packages>) -> Self {
         Self {
+            codec: Codec { meters: Arc::clone(&cx.meters), ..Codec::default() },
             cx,
             packages,
             clients: Clients::default(),
             sessions: Sessions::default(),
-            buffers: Buffers::default(),
-            cache: Cache::default(),
             lists: Lists::default(),
             running: Mutex::default(),
             news: watch::Sender::new(()),
@@ -90,6 +86,11 @@ impl Exchange {
             Some(offers) => all.insert(job.package, (offers, Arc::clone(job))),
             None => all.remove(&job.package),
         };
+    }
+
+    /// The largest number of parallel connections on which a peer is served.
+    pub(crate) fn connections(&self) -> usize {
+        self.sessions.connections()
     }
 
     /// The job that pushes `package`.

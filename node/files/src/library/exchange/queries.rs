@@ -205,7 +205,7 @@ impl Sink for ListSink<'_> {
     async fn results(&mut self) -> Result<Vec<Input>, LibraryError> {
         let Some(mut received) = self.received.pop_front() else { return std::future::pending().await };
         let (source, piece) = (received.source, received.selection.piece);
-        let Some(verified) = received.verify(&self.list.index, &self.exchange.buffers, &self.exchange.cache) else {
+        let Some(verified) = received.verify(&self.list.index, &self.exchange.codec) else {
             return Ok(vec![Input::Corrupt { source, piece }]);
         };
         self.put(piece, &verified);

@@ -23,14 +23,14 @@ use banyan_library::{
 };
 use banyan_proto::views::{
     Event,
-    library::{ExplainView, JobView, SourceView},
+    library::{ExplainView, JobView, LimitView, SourceView},
     sending::{ReceiverView, SkippedView, VerdictView, any_changed},
 };
 use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
 
 use super::states::{Kind, Phase, State};
-use crate::library::{context::Context, error::LibraryError};
+use crate::library::{context::Context, error::LibraryError, meters::Reading};
 
 /// Maximum number of peers that a job learns of from further offers of its package.
 const OFFERED_BY_MAX: usize = 512;
@@ -121,7 +121,8 @@ pub(crate) struct Job {
     pub(crate) recorded: OnceLock<Recorded>,
     is_withdrawn: AtomicBool,
     may_link: AtomicBool,
-    started: Instant,
+    /// The meters at the start.
+    pub(crate) begun: Reading,
     cx: Arc<Context>,
     findings: Mutex<Findings>,
     status: Mutex<Status>,
@@ -140,6 +141,8 @@ pub(crate) struct Findings {
     pub(crate) receivers: Vec<ReceiverView>,
     /// At a sender: the first of the paths that could not be sent.
     pub(crate) skipped: Vec<SkippedView>,
+    /// At a sender: what has limited the speed.
+    pub(crate) limit: Option<LimitView>,
     /// Remarks for the pushing peer beside the outcome, such as on users' files that were renamed.
     remarks: Vec<String>,
 }
@@ -211,7 +214,7 @@ impl Job {
             recorded: OnceLock::new(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),
-            started: Instant::now(),
+            begun: cx.meters.read(),
             cx,
             findings: Mutex::default(),
             status: Mutex::new(status),
@@ -222,10 +225,10 @@ impl Job {
     pub(crate) fn report(&self) -> JobView {
         // The job is read first: once it has ended, its receivers are final.
         let view = self.view();
-        let Findings { receivers, skipped, .. } = &*self.findings();
-        let (skipped, verdict) = (skipped.clone(), self.verdict.get().cloned());
+        let Findings { receivers, skipped, limit, .. } = &*self.findings();
+        let (skipped, limit, verdict) = (skipped.clone(), limit.clone(), self.verdict.get().cloned());
         let changed = any_changed(receivers.iter().map(|receiver| receiver.changed));
-        JobView { changed, receivers: receivers.clone(), skipped, dry_run: self.is_dry_run(), verdict, ..view }
+        JobView { changed, receivers: receivers.clone(), skipped, dry_run: self.is_dry_run(), verdict, limit, ..view }
     }
 
     pub(crate) fn findings(&self) -> MutexGuard<'_, Findings> {
@@ -254,7 +257,7 @@ impl Job {
 
     pub(crate) fn view(&self) -> JobView {
         let status = lock(&self.status);
-        let took = status.ended.unwrap_or_else(Instant::now).saturating_duration_since(self.started);
+        let took = status.ended.unwrap_or_else(Instant::now).saturating_duration_since(self.begun.at);
         // The last measured rate says nothing of a job that waits.
         let (rate, eta) = if status.state == State::Waiting { (0.0, None) } else { (status.rate, status.eta) };
         JobView {
@@ -317,7 +320,7 @@ impl Job {
     /// Updates the progress of a push: the `bytes` that the targets have together, their `total` if that has changed,
     /// and the state of each target.
     pub(crate) fn set_push_progress(&self, (bytes, total): (u64, Option<u64>), targets: Vec<SourceView>) {
-        let seconds = self.started.elapsed().as_secs_f64();
+        let seconds = self.begun.at.elapsed().as_secs_f64();
         self.change(true, |status| {
             (status.bytes, status.bytes_total) = (bytes, total.unwrap_or(status.bytes_total));
             status.rate = if status.state == State::Waiting { 0.0 } else { bytes as f64 / seconds.max(0.1) };

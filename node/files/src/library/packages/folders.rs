@@ -339,9 +339,7 @@ impl Packages {
         let is_new = self.cx.blocking(move || making.make_package(&name)).await?;
         let (packages, (done, read)) = (Arc::clone(self), oneshot::channel());
         self.cx.spawn(async move {
-            let stop = packages.cx.stop.clone();
-            let scan = move |root: &Root| root.read_new_package(&folder, is_new, &|| !stop.is_cancelled());
-            let scanned = root.operate(&packages.cx, scan).await;
+            let scanned = root.read_new_package(&packages.cx, folder, is_new).await;
             packages.refresh();
             let _ = done.send(scanned);
         });

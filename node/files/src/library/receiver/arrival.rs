@@ -95,7 +95,7 @@ impl Root {
 
     /// Removes the pending run for `package` in `folder`, if there is one. Blocks.
     pub(super) fn remove_pending_run(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
-        let _alone = lock(&self.pending_runs_lock);
+        let _alone = lock(&self.lists_lock);
         let (removed, left): (Vec<PendingRun>, Vec<PendingRun>) = self
             .pending_runs()?
             .into_iter()
@@ -144,7 +144,7 @@ impl Receiver {
             return Ok(());
         }
         pending.label = self.packages.label(&pending.sender).unwrap_or_default();
-        let _alone = lock(&root.pending_runs_lock);
+        let _alone = lock(&root.lists_lock);
         let mut pending_runs = root.pending_runs()?;
         let in_place = root.package_in(&pending.folder).filter(|package| *package != pending.package);
         pending_runs.retain(|other| other.folder != pending.folder || Some(other.package) == in_place);

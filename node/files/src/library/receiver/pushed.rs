@@ -185,7 +185,8 @@ impl Receiver {
                 (None, None) => Place::Folder(root.path.join(folder).display().to_string()),
             }
         });
-        PushReport { place, remark: job.map(|job| shortened(job.remark())).unwrap_or_default(), outcome }
+        let usage = job.as_ref().map(|job| self.cx.meters.usage_since(&job.begun));
+        PushReport { place, remark: job.map(|job| shortened(job.remark())).unwrap_or_default(), outcome, usage }
     }
 }
 

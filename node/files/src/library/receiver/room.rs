@@ -8,7 +8,7 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     piece::{self, Extent, PIECE_BYTES},
 };
-use banyan_system::{lock, platform::files::free_bytes};
+use banyan_system::platform::files::free_bytes;
 
 use crate::library::{error::LibraryError, packages::Root};
 
@@ -33,7 +33,7 @@ pub(super) fn refuse(
     (needed, free): (u64, u64),
     may_insist: bool,
 ) -> Result<(), LibraryError> {
-    if may_insist && lock(&root.too_large).replace(package) == Some(package) {
+    if may_insist && root.is_too_large_again(package) {
         return Ok(());
     }
     // Round in opposite directions, so that the space never seems to suffice.

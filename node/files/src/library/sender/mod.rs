@@ -42,6 +42,7 @@ use super::{
     error::LibraryError,
     exchange::Exchange,
     jobs::{Job, Jobs, Kind},
+    meters,
     packages::{Files, Listing, Packages, ReadRequest, SendSettings, SentHashes, Snapshot, now_ms, now_s},
     receiver::Receiver,
     records::Records,
@@ -128,6 +129,8 @@ pub(crate) struct Transfer {
     is_standing: bool,
     /// Set if it is a standing transfer.
     declaration: Option<Declaration>,
+    /// The meters before the files were hashed.
+    begun: meters::Reading,
 }
 
 impl Transfer {
@@ -174,7 +177,7 @@ impl Sender {
         let data_dir = cx.data_dir.as_deref();
         Self {
             transfers: Mutex::default(),
-            sent_hashes: SentHashes::new(data_dir),
+            sent_hashes: SentHashes::new(data_dir, Arc::clone(&cx.meters)),
             rounds: Semaphore::new(ROUNDS_MAX),
             started: Instant::now(),
             cx,
@@ -260,6 +263,7 @@ impl Sender {
             terms,
             options: order.options,
         };
+        let begun = self.cx.meters.read();
         let is_alone = !matches!(reading, Reading::Listed(Some(_)));
         let snapshot = Arc::new(match reading {
             Reading::Listed(command) => {
@@ -282,6 +286,7 @@ impl Sender {
             saved,
             is_standing,
             declaration,
+            begun,
         })
     }
 

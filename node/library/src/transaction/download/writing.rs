@@ -13,6 +13,7 @@ use crate::{
     piece::{self, Extent, ExtentError, Location, PIECE_BYTES},
     store::{Access, Kind, Store, StoreError, data_ranges},
     transaction::{Library, TransactionError},
+    write_mode::WriteMode,
 };
 
 /// Files up to this size are always left in the system's cache.
@@ -91,29 +92,35 @@ impl<S: Store, B: AsRef<[u8]>> PieceWrite<S, B> {
         self.verified.extents.iter().map(|(_, at)| *at)
     }
 
-    /// Writes the extents. Pass the result to [`Download::end_write`].
+    /// Writes the extents, those of a whole MiB in `mode`. Pass the result to [`Download::end_write`].
     ///
     /// # Errors
     /// The disk is full or fails. The extents then remain missing.
-    pub fn run(self) -> Result<Written, TransactionError> {
+    pub fn run(self, mode: WriteMode) -> Result<Written, TransactionError> {
         for ((_, at, parts), is_new) in self.verified.extents().zip(&self.is_new) {
-            self.write(at, parts, *is_new)?;
+            self.write(at, &parts.collect::<Vec<_>>(), *is_new, mode)?;
         }
         Ok(Written { extents: self.verified.extents, attributes: self.attributes })
     }
 
-    fn write<'a>(&self, at: Location, parts: impl Iterator<Item = &'a [u8]>, is_new: bool) -> Result<(), StoreError> {
+    fn write(&self, at: Location, parts: &[&[u8]], is_new: bool, mode: WriteMode) -> Result<(), StoreError> {
         let (store, entry) = (&self.library.store, &self.manifest.files()[at.file]);
         let path = staged_in(&self.new, entry);
         let file = if is_new { self.create(&path, entry.mode)? } else { store.open(&path, Access::Write)? };
         let (mut offset, mut written_to) = (at.offset, at.offset);
-        for part in parts {
-            // Files start out sparse and only this extent is written to this range, so zeros need not be written.
-            for range in data_ranges(part) {
-                written_to = offset + range.end as u64;
-                store.write_at(&file, offset + range.start as u64, &part[range])?;
+        let is_dense = |part: &&[u8]| matches!(&data_ranges(part)[..], [range] if range.len() == part.len());
+        if at.bytes == PIECE_BYTES && parts.iter().all(is_dense) {
+            store.write_parts(&file, offset, parts, mode)?;
+            written_to += u64::from(at.bytes);
+        } else {
+            for part in parts {
+                // Files start out sparse and only this extent is written to this range, so zeros need not be written.
+                for range in data_ranges(part) {
+                    written_to = offset + range.end as u64;
+                    store.write_at(&file, offset + range.start as u64, &part[range])?;
+                }
+                offset += part.len() as u64;
             }
-            offset += part.len() as u64;
         }
         if is_new && written_to < offset {
             store.set_len(&file, offset)?;
@@ -182,7 +189,7 @@ impl<S: Store> Download<S> {
             return Ok(false);
         }
         let write = self.begin_write(verified)?;
-        self.end_write(now, write.run()?);
+        self.end_write(now, write.run(WriteMode::Cached)?);
         Ok(true)
     }
 

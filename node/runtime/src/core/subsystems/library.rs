@@ -1,12 +1,16 @@
 //! The library's interface to the mesh: rows (the entries of the gossiped peer table), links, and incoming streams.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_files::library::port::{IncomingStream, LibraryRequest, PeerRow, Rows};
 use banyan_gossip::PeerId;
 use banyan_library::Names;
 use banyan_system::logging;
 use banyan_transport::host::Stream;
+use tokio::sync::oneshot;
 
 use crate::core::{Core, holds::Holder};
 
@@ -30,6 +34,7 @@ impl Core {
                 let _ = reply.send(self.positions());
             }
             LibraryRequest::WatchPaths(peers, reply) => drop(reply.send(self.mesh.watch_paths(now, &peers))),
+            LibraryRequest::QueueDelay(peer, reply) => self.measure_queue_delay(peer, reply),
             LibraryRequest::Served(served) => {
                 let away = served.iter().filter(|(peer, _)| self.is_in_other_site(peer));
                 self.meters.package_egress.inc_by(away.map(|(_, bytes)| bytes).sum());
@@ -40,6 +45,18 @@ impl Core {
             LibraryRequest::Link(peer, reply) => self.request_link(peer, Holder::Library, reply),
             LibraryRequest::ReleaseLink(peer) => self.release_link(&peer, Holder::Library),
         }
+    }
+
+    fn measure_queue_delay(&mut self, peer: PeerId, mut reply: oneshot::Sender<Duration>) {
+        let idle = self.mesh.links().link(&peer).and_then(|link| link.least_rtt());
+        let (probed, answer) = oneshot::channel();
+        self.ping(&peer.to_string(), false, probed);
+        banyan_system::spawn(async move {
+            tokio::select! {
+                Ok(Ok(answer)) = answer => drop(reply.send(answer.rtt.saturating_sub(idle.unwrap_or(answer.rtt)))),
+                () = reply.closed() => {}
+            }
+        });
     }
 
     fn library_rows(&self, since: Option<u64>) -> Option<Rows> {

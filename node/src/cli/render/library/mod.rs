@@ -13,7 +13,9 @@ use super::{
     table::{pairs, table},
 };
 use crate::views::{
-    library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
+    library::{
+        ExplainView, JobView, JobsView, LibraryView, LimitView, PackageView, SourceView, TitleView, VersionView,
+    },
     sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 
@@ -194,7 +196,14 @@ fn traffic(job: &JobView) -> String {
         return String::new();
     }
     let sent = format!("sent {} in {}", amount(job.plain_bytes), duration(job.took_s));
-    [sent, sent_rate(job)].into_iter().chain(saving(job)).collect::<Vec<_>>().join(", ") + "\n"
+    [sent, sent_rate(job)].into_iter().chain(saving(job)).chain(limit(job)).collect::<Vec<_>>().join(", ") + "\n"
+}
+
+/// What has limited the speed, if that is known.
+fn limit(job: &JobView) -> Option<String> {
+    let LimitView { resource, node, to } = job.limit.as_ref()?;
+    let place = to.as_ref().map_or_else(|| format!("of {node}"), |to| format!("from {node} to {to}"));
+    Some(one_line(&format!("limited by the {resource} {place}")))
 }
 
 /// The rate at which the data of a transfer has left this node, before compression. The receivers pass it on to each other.

@@ -201,6 +201,12 @@ fn outcome_is_a_sentence() {
     let compressed = JobView { plain_bytes: 3 << 30, wire_bytes: 1 << 30, ..done.clone() };
     assert_eq!(outcome(&compressed), "fetched models 2.0 in 24 s, 3.0 GiB, 128.0 MiB/s, compression saved 66 %");
     assert_eq!(traffic(&compressed), "sent 3.0 GiB in 24 s, 128.0 MiB/s, compression saved 66 %\n");
+    for (resource, to, said) in [("disk", None, "disk of gpu1"), ("network", Some("gpu2"), "network from gpu1 to gpu2")]
+    {
+        let limit = LimitView { resource: resource.to_owned(), node: "gpu1".to_owned(), to: to.map(Into::into) };
+        let limited = JobView { limit: Some(limit), ..compressed.clone() };
+        assert!(traffic(&limited).ends_with(&format!("66 %, limited by the {said}\n")));
+    }
     assert!(progress(&compressed, Some(120)).contains("128.0 MiB/s, compression saved 66 %, 1 min 15 s to go"));
     assert_eq!(outcome(&done), "fetched models 2.0 in 24 s, 3.0 GiB, 128.0 MiB/s");
     let noted = JobView { note: Some("models 2.0 is here\nalready".to_owned()), ..done.clone() };

@@ -3,7 +3,9 @@
 //! A *blob* is a response that is sent whole, such as a manifest or a catalog. Pieces are requested in ranges, and can be
 //! cancelled.
 
-mod reader;
+mod connection;
+mod parallel;
+mod responses;
 mod table;
 
 use std::{
@@ -32,7 +34,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::{reader::Reader, table::Table};
+use self::{connection::Incoming, responses::Responses, table::Table};
 use super::{
     Exchange,
     cut_through::{CutThrough, Received},
@@ -96,6 +98,8 @@ pub(crate) enum SourceEvent {
         piece: Piece,
         traffic: Traffic,
         whole: Option<Box<Received>>,
+        /// The number of connections on which the peer sends.
+        connections: usize,
     },
     Ended(RequestId, End),
     /// The peer's progress with the pushed package.
@@ -230,20 +234,21 @@ impl PeerClient {
     /// Opens a stream and sends requests until it ends. Returns why it ended, or `Err` if it could not be opened.
     async fn run_stream(&mut self) -> Result<String, String> {
         let link = self.exchange.cx.port.link(self.peer).await.ok_or("there is no link")?;
-        let mut stream =
-            self.exchange.cx.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
+        let opening = self.exchange.cx.port.open(self.peer, link.addresses.clone());
+        let mut stream = opening.await.map_err(|error| error.to_string())?;
         // Pieces then go from the socket straight into their buffers.
         stream.drive();
         let (from_peer, to_peer) = stream.split();
-        let table = Mutex::new(Table::default());
-        let error = {
-            let reader = Reader::new(self.peer, from_peer, &table, self.exchange.buffers.clone());
-            tokio::select! {
-                Err(error) = reader.run(&link.activity) => error,
-                Err(error) = self.send_requests(to_peer, &table, &link.moved) => error,
-                else => StreamError::Idle,
-            }
+        let (exchange, table) = (Arc::clone(&self.exchange), Arc::new(Mutex::new(Table::default())));
+        let (connect, asked) = mpsc::channel(1);
+        let responses = Responses::new(self.peer, Arc::clone(&table), connect, Arc::clone(&exchange.cx.meters));
+        let incoming = Arc::new(Incoming::new(responses, exchange.codec.clone(), link.activity));
+        let error = tokio::select! {
+            result = incoming.read(from_peer) => result.err().unwrap_or(StreamError::Idle),
+            error = exchange.read_in_parallel((self.peer, link.addresses), &incoming, asked) => error,
+            Err(error) = self.send_requests(to_peer, &table, &link.moved) => error,
         };
+        exchange.codec.buffers.release();
         if let StreamError::Wire(error) = &error {
             let queries = std::mem::take(&mut lock(&table).queries).into_values();
             // A failed send means that the caller has moved on to another peer.

@@ -125,6 +125,8 @@ impl Table {
                 let pushed = self.follows.get(&id).filter(|(_, attached, _)| attached.offer.is_some());
                 Ok(pushed.map(|(_, attached, _)| (attached.clone(), SourceEvent::Push(state))))
             }
+            // It concerns the stream, and no request.
+            Response::Connect { .. } => Ok(None),
             Response::End { id } => self.finish(id, End::Sent),
             Response::Busy { id, after_ms } => self.finish(id, End::Busy(Duration::from_millis(after_ms.into()))),
             Response::Gone { id } => {

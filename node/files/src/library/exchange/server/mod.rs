@@ -1,5 +1,7 @@
 //! Serves the library requests of peers. Each peer has one stream, and one task that owns the state of that *session*.
+//! The peer may open further connections for the responses.
 
+mod connections;
 mod outgoing;
 mod sessions;
 mod subscriptions;
@@ -8,6 +10,7 @@ mod upload;
 use std::{
     io,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use banyan_gossip::PeerId;
@@ -17,20 +20,24 @@ use banyan_library::{
 };
 use banyan_system::{activity::Activity, lock, logging};
 use futures::{AsyncRead, AsyncReadExt, future::BoxFuture};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 
-pub(crate) use self::{sessions::Sessions, subscriptions::PushReceiver};
 use self::{
+    connections::Connections,
+    sessions::SessionId,
     subscriptions::{Subscriptions, blob_frames},
     upload::Upload,
 };
+pub(crate) use self::{sessions::Sessions, subscriptions::PushReceiver};
 use super::Exchange;
-use crate::library::port::IncomingStream;
+use crate::library::{meters::Stage, port::IncomingStream};
 
 /// Capacity of the queue of responses to a peer, each of at most 256 KiB.
 const ANSWERS_MAX: usize = 16;
 /// Capacity of the queue of a peer's requests for pieces, and of their cancellations.
 const ASKS_MAX: usize = 4096;
+/// A peer opens a stream only when it has something to ask.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The interface by which the server passes queries and pushes to the rest of the library.
 pub(crate) trait Handler: Send + Sync {
@@ -54,38 +61,66 @@ enum SessionError {
 }
 
 impl Exchange {
-    /// Serves a peer until its stream ends. Any earlier stream of that peer is closed.
-    pub(crate) fn serve_peer(
-        self: &Arc<Self>,
-        IncomingStream { peer, stream, activity }: IncomingStream,
-        handler: Arc<dyn Handler>,
-    ) {
-        let (exchange, (session, ended)) = (Arc::clone(self), self.sessions.open(peer, &self.cx.stop));
+    /// Serves a peer until its stream ends. Any earlier stream of that peer is closed, unless the new one joins it.
+    pub(crate) fn serve_peer(self: &Arc<Self>, mut incoming: IncomingStream, handler: Arc<dyn Handler>) {
+        let (exchange, stop) = (Arc::clone(self), self.cx.stop.clone());
         self.cx.spawn(async move {
-            let (from_peer, to_peer) = stream.split();
-            let ((answers, answered), (uploads, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
-            let subscriptions = Mutex::new(Subscriptions::new(Arc::clone(&exchange), peer));
-            let requests = Requests {
-                exchange: &exchange,
-                peer,
-                handler: &*handler,
-                subscriptions: &subscriptions,
-                answers: &answers,
-                uploads,
-            };
-            let upload = Upload::new(Arc::clone(&exchange), session);
-            let result = tokio::select! {
-                () = ended.cancelled() => Ok(()),
-                result = requests.read(from_peer, &activity) => result,
-                result = upload.run(to_peer, asked, answered) => result,
-                () = subscriptions::notify(&subscriptions, exchange.news.subscribe(), &answers) => Ok(()),
+            let (peer, first) = (incoming.peer, timeout(FIRST_REQUEST_TIMEOUT, read_request(&mut incoming.stream)));
+            let result = match stop.run_until_cancelled(first).await {
+                Some(Ok(Ok(Request::Join { session }))) => {
+                    return exchange.sessions.join(SessionId(session), peer, Box::new(incoming.stream));
+                }
+                Some(Ok(Ok(first))) => {
+                    exchange
+                        .cx
+                        .meters
+                        .time_task(Stage::Schedule, exchange.run_session(incoming, first, &*handler))
+                        .await
+                }
+                Some(Ok(Err(error))) => Err(error),
+                Some(Err(_)) | None => Ok(()),
             };
             if let Err(error) = result {
                 logging::debug!(%peer, %error, "no longer serving a peer");
             }
-            exchange.sessions.close(session);
         });
     }
+
+    async fn run_session(
+        self: &Arc<Self>,
+        IncomingStream { peer, stream, activity }: IncomingStream,
+        first: Request,
+        handler: &dyn Handler,
+    ) -> Result<(), SessionError> {
+        let (session, ended, joining) = self.sessions.open(peer, &self.cx.stop);
+        let (from_peer, to_peer) = stream.split();
+        let ((answers, answered), (uploads, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
+        let subscriptions = Mutex::new(Subscriptions::new(Arc::clone(self), peer));
+        let requests =
+            Requests { exchange: self, peer, handler, subscriptions: &subscriptions, answers: &answers, uploads };
+        let connections = Connections::new(Arc::clone(self), peer, Box::new(to_peer));
+        let result = tokio::select! {
+            () = ended.cancelled() => Ok(()),
+            result = requests.read(first, from_peer, &activity) => result,
+            result = Upload::new(Arc::clone(self), session).run((connections, joining), asked, answered) => result,
+            () = subscriptions::notify(&subscriptions, self.news.subscribe(), &answers) => Ok(()),
+        };
+        self.sessions.close(session);
+        self.codec.buffers.release();
+        result
+    }
+}
+
+async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, SessionError> {
+    let mut head = [0; HEAD_BYTES];
+    stream.read_exact(&mut head).await?;
+    let Head { kind, bytes } = Head::decode(head)?;
+    if kind != Kind::Control {
+        return Err(WireError::Unasked("bytes from who asks").into());
+    }
+    let mut frame = vec![0; bytes as usize];
+    stream.read_exact(&mut frame).await?;
+    Ok(Request::decode(&frame)?)
 }
 
 /// Where the requests of a peer go.
@@ -100,21 +135,17 @@ struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    /// Reads and dispatches requests until the stream fails.
-    async fn read(self, mut stream: impl AsyncRead + Unpin, activity: &Activity) -> Result<(), SessionError> {
-        let mut frame = Vec::new();
+    /// Dispatches `request`, and those that follow it until the stream fails.
+    async fn read(
+        self,
+        mut request: Request,
+        mut stream: impl AsyncRead + Unpin,
+        activity: &Activity,
+    ) -> Result<(), SessionError> {
         loop {
-            let mut head = [0; HEAD_BYTES];
-            stream.read_exact(&mut head).await?;
-            let Head { kind, bytes } = Head::decode(head)?;
-            if kind != Kind::Control {
-                return Err(WireError::Unasked("bytes from who asks").into());
-            }
-            frame.resize(bytes as usize, 0);
-            stream.read_exact(&mut frame).await?;
             activity.note();
             // A failed send means that the session is ending.
-            match Request::decode(&frame)? {
+            match request {
                 Request::Query { id, query } => {
                     match self.exchange.answer(query, self.handler.answer(self.peer, query)).await {
                         Some(bytes) => {
@@ -137,6 +168,7 @@ impl Requests<'_> {
                     }
                 }
             }
+            request = read_request(&mut stream).await?;
         }
     }
 }

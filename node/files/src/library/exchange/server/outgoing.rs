@@ -17,10 +17,13 @@ use tokio::{
     time::Instant,
 };
 
-use crate::library::exchange::{
-    Exchange,
-    cut_through::{Forward, Prefix},
-    encoded::{Encoded, rest_of_segment},
+use crate::library::{
+    exchange::{
+        Exchange,
+        cut_through::{Forward, Prefix},
+        encoded::{Encoded, rest_of_segment},
+    },
+    meters::Stage,
 };
 
 /// Where the bytes of a piece come from.
@@ -47,7 +50,7 @@ impl Body {
         if !exchange.can_read(&content, selection) {
             return in_transit.map_or(Self::Gone, Self::InTransit);
         }
-        if let Some(encoded) = exchange.cache.get(key) {
+        if let Some(encoded) = exchange.codec.cache.get(key) {
             return Self::Loaded(encoded, None);
         }
         let ((done, loading), shared) = (oneshot::channel(), Arc::clone(exchange));
@@ -71,6 +74,15 @@ impl Body {
     /// Whether the piece takes memory of its own.
     pub(super) const fn is_loaded(&self) -> bool {
         matches!(self, Self::Loading(_) | Self::Loaded(_, Some(_)))
+    }
+
+    /// Whether all of its bytes are here.
+    pub(super) fn is_whole(&self) -> bool {
+        match self {
+            Self::Loaded(..) => true,
+            Self::InTransit(prefix) => prefix.borrow().is_whole(),
+            Self::Loading(_) | Self::Gone => false,
+        }
     }
 
     /// The next bytes of `selection` from `offset`.
@@ -111,11 +123,12 @@ fn load(
     key @ (package, selection): (PackageId, Selection),
     level: Level,
 ) -> Option<(Encoded, Cost)> {
-    let plain = exchange.content(package)?.read(selection, &exchange.buffers)?;
+    let (content, meters) = (exchange.content(package)?, &exchange.cx.meters);
+    let plain = meters.time(Stage::Read, || content.read(selection, &exchange.codec.buffers))?;
     let (plain_bytes, begun) = (plain.len() as u64, Instant::now());
-    let encoded = Encoded::new(plain, level);
+    let encoded = meters.time(Stage::Compress, || Encoded::new(plain, level));
     let Format { encoding, bytes } = encoded.format;
     let cost = Cost { level, encoding, plain_bytes, wire_bytes: bytes.into(), time: begun.elapsed() };
-    exchange.cache.insert(key, &encoded);
+    exchange.codec.cache.insert(key, &encoded);
     Some((encoded, cost))
 }

@@ -104,7 +104,7 @@ impl Subscriptions {
                     push.receiver.withdraw();
                 }
             }
-            Request::Query { .. } | Request::Pieces { .. } | Request::Cancel { .. } => {}
+            Request::Query { .. } | Request::Pieces { .. } | Request::Cancel { .. } | Request::Join { .. } => {}
         }
         out
     }

@@ -2,10 +2,9 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    io,
     ops::Range,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use banyan_library::{
@@ -13,29 +12,29 @@ use banyan_library::{
     download::RequestId,
     manifest::PackageId,
     piece::{Piece, Selection},
-    serve::{BLOCK_BYTES, Entry, Refused, Serve},
+    serve::{BLOCK_BYTES, BLOCK_UNIT_BYTES, Entry, Refused, Serve},
     wire::{Block, Request, Response},
 };
 use banyan_proto::streams::Batch;
-use banyan_system::writing::{WriteError, write_batch};
-use futures::AsyncWrite;
-use tokio::{sync::mpsc, time::Instant};
+use tokio::{sync::mpsc, time::sleep};
 
-use super::{SessionError, outgoing::Body, sessions::SessionId};
+use super::{
+    SessionError,
+    connections::{Connections, Writer},
+    outgoing::Body,
+    sessions::SessionId,
+};
 use crate::library::{
     exchange::{Exchange, cut_through::Forward},
     jobs::Traffic,
 };
 
-/// Maximum bytes written to a peer in one batch.
-const BATCH_BYTES: u64 = 512 * 1024;
-/// Initial and minimum size of a batch. A block is no larger than a batch, so a peer on a slow link sees steady progress.
-const BATCH_BYTES_MIN: u64 = 16 * 1024;
-/// Target time for writing a batch. The batch size shrinks if a write takes longer, and grows if a write takes less
-/// than a quarter of this time. Batches are kept short because data in flight cannot be cancelled.
-const BATCH_TIME: Duration = Duration::from_millis(100);
+/// The number of blocks in a batch. A relay forwards only whole blocks, so each must take a small part of a batch's time.
+const BATCH_BLOCKS: usize = 8;
 /// Maximum length of the pipeline. A peer that is further behind in a ring gets its pieces from the cache or the disk.
-const PIPELINE_MAX: usize = 16;
+const PIPELINE_MAX: usize = 32;
+/// Parallel connections are given up after this time without a request.
+const REST_AFTER: Duration = Duration::from_secs(10);
 
 /// The writing half of a session.
 pub(crate) struct Upload {
@@ -48,7 +47,10 @@ pub(crate) struct Upload {
     /// The requests that were answered with `Gone`. Nothing more of them is sent.
     gone: BTreeSet<RequestId>,
     adapter: Adapter,
-    batch_bytes: u64,
+    /// The number of connections to the peer.
+    connections: usize,
+    /// The frames that go ahead of all others: refusals, and requests for connections.
+    urgent: Vec<u8>,
 }
 
 /// A piece in the pipeline.
@@ -70,29 +72,48 @@ impl Upload {
             serve: Serve::default(),
             pipeline: VecDeque::new(),
             gone: BTreeSet::new(),
-            batch_bytes: BATCH_BYTES_MIN,
+            connections: 1,
+            urgent: Vec::new(),
         }
     }
 
-    /// Serves the peer's `requests` for pieces, and writes the other `answers` ahead of them, until the stream fails.
-    pub(crate) async fn run(
+    /// Serves the peer's `requests` for pieces, and writes the other `answers` ahead of them, until a connection fails.
+    pub(super) async fn run(
         mut self,
-        mut stream: impl AsyncWrite + Unpin + Send,
+        (mut connections, mut joining): (Connections, mpsc::Receiver<Writer>),
         mut requests: mpsc::Receiver<Request>,
         mut answers: mpsc::Receiver<Vec<u8>>,
     ) -> Result<(), SessionError> {
+        let mut rest = std::pin::pin!(sleep(REST_AFTER));
         loop {
+            if let count @ 1.. = connections.poll_missing() {
+                Response::Connect { session: self.session.0, count: count as u8 }.put(&mut self.urgent);
+            }
+            if !self.urgent.is_empty() && connections.has_idle() {
+                connections.send(batch_of(std::mem::take(&mut self.urgent)), Instant::now(), false);
+            }
+            self.connections = connections.count();
+            self.fill_pipeline();
+            let (can_send, is_parallel) = (connections.has_idle(), self.connections > 1);
             tokio::select! {
                 biased;
-                Some(out) = answers.recv() => self.write_answer(&mut stream, out).await?,
-                Some(request) = requests.recv() => {
+                written = connections.written() => self.note_progress(written?),
+                Some(writer) = joining.recv() => connections.add(writer),
+                Some(out) = answers.recv(), if can_send => connections.send(batch_of(out), Instant::now(), false),
+                // A peer that does not read must not pile up refusals.
+                Some(request) = requests.recv(), if self.urgent.is_empty() => {
+                    rest.set(sleep(REST_AFTER));
                     if let Some(refusal) = self.handle(request)? {
-                        let mut out = Vec::new();
-                        refusal.put(&mut out);
-                        self.write_answer(&mut stream, out).await?;
+                        refusal.put(&mut self.urgent);
                     }
                 }
-                () = self.ready() => self.write_blocks(&mut stream).await?,
+                () = self.ready(), if can_send => self.send_blocks(&mut connections).await,
+                () = &mut rest, if is_parallel => {
+                    rest.set(sleep(REST_AFTER));
+                    connections.rest();
+                    self.connections = connections.count();
+                    self.note_progress(0);
+                }
             }
         }
     }
@@ -141,13 +162,14 @@ impl Upload {
 
     fn note_progress(&self, served_bytes: u64) {
         let queued_bytes = self.serve.queued_bytes() + self.pieces().map(|piece| piece.plain_bytes).sum::<u64>();
-        self.exchange.sessions.note(self.session, served_bytes, queued_bytes);
+        self.exchange.sessions.note(self.session, served_bytes, queued_bytes, self.connections);
     }
 
     /// Moves requested pieces into the pipeline, so that they are read and compressed while earlier ones are written.
     fn fill_pipeline(&mut self) {
+        let ahead = self.adapter.pieces_ahead() + 2 * (self.connections - 1);
         while self.pipeline.len() < PIPELINE_MAX
-            && self.pieces().filter(|piece| piece.body.is_loaded()).count() < self.adapter.pieces_ahead()
+            && self.pieces().filter(|piece| piece.body.is_loaded()).count() < ahead
             && let Some(Entry { request, piece }) = self.serve.pop()
         {
             let piece = piece.map(|(manifest, selection)| Outgoing {
@@ -166,7 +188,6 @@ impl Upload {
 
     /// Waits until the pipeline has something to send or to drop. Cancel-safe.
     async fn ready(&mut self) {
-        self.fill_pipeline();
         let Some((request, piece)) = self.pipeline.front_mut() else { return std::future::pending().await };
         // The peer does not cancel a request that it was told is gone, so nothing may wait for the rest of it.
         if let Some(piece) = piece.as_mut().filter(|_| !self.gone.contains(request)) {
@@ -176,10 +197,11 @@ impl Upload {
         }
     }
 
-    /// Encodes the next frames of the pipeline, up to the first byte that is not here yet.
-    fn take_batch(&mut self) -> Batch {
+    /// Encodes the next frames of the pipeline, up to about `batch_bytes` or the first byte that is not here yet.
+    fn take_batch(&mut self, batch_bytes: usize) -> Batch {
+        let block_bytes = (batch_bytes / BATCH_BLOCKS).clamp(BLOCK_UNIT_BYTES as usize, BLOCK_BYTES as usize);
         let mut batch = Batch::default();
-        while let room @ 1.. = self.batch_bytes.saturating_sub(batch.len() as u64)
+        while batch.len() < batch_bytes
             && let Some((request, piece)) = self.pipeline.front_mut()
         {
             let (request, id) = (*request, request.0);
@@ -190,7 +212,7 @@ impl Upload {
                 Some(piece) => match piece.body.read(piece.selection, piece.sent) {
                     Forward::NotYet => break,
                     Forward::Bytes(format, mut bytes) => {
-                        bytes.truncate(room.max(BATCH_BYTES_MIN).min(BLOCK_BYTES.into()) as usize);
+                        bytes.truncate(block_bytes);
                         let block = Block { id, piece: piece.selection.piece.0, offset: piece.sent as u32, format };
                         put(&mut batch, |out| block.put(out, bytes.len() as u32));
                         batch.push(&bytes);
@@ -199,7 +221,7 @@ impl Upload {
                             continue;
                         }
                         if let Body::Loaded(_, Some(cost)) = piece.body {
-                            self.adapter.on_sent(Instant::now().into_std(), cost);
+                            self.adapter.on_sent(Instant::now(), cost);
                         }
                         if let Some(job) = self.exchange.push_of(piece.package) {
                             job.note_traffic(Traffic {
@@ -225,48 +247,28 @@ impl Upload {
         batch
     }
 
-    async fn write_blocks(&mut self, stream: &mut (impl AsyncWrite + Unpin + Send)) -> Result<(), SessionError> {
+    async fn send_blocks(&mut self, connections: &mut Connections) {
         // The rate limit of the first piece's transfer applies.
         let snapshot = self.pieces().next().and_then(|piece| self.exchange.packages.snapshot(piece.package));
-        let batch = self.take_batch();
+        let was_waiting = self.pieces().next().is_some_and(|piece| piece.body.is_whole());
+        let batch = self.take_batch(connections.batch_bytes());
+        if batch.is_empty() {
+            return self.note_progress(0);
+        }
         self.fill_pipeline();
         let (begun, wire_bytes) = (Instant::now(), batch.len() as u64);
         self.exchange.cx.pace.wait(wire_bytes).await;
         if let Some(snapshot) = snapshot {
             snapshot.wait_for_rate(wire_bytes).await;
         }
-        self.write(stream, batch).await?;
-        self.note_progress(wire_bytes);
-        if begun.elapsed() > BATCH_TIME {
-            self.batch_bytes = (self.batch_bytes / 2).max(BATCH_BYTES_MIN);
-        } else if wire_bytes >= self.batch_bytes && begun.elapsed() < BATCH_TIME / 4 {
-            self.batch_bytes = (self.batch_bytes * 2).min(BATCH_BYTES);
-        }
-        Ok(())
+        connections.send(batch, begun, was_waiting);
     }
+}
 
-    async fn write_answer(
-        &self,
-        stream: &mut (impl AsyncWrite + Unpin + Send),
-        out: Vec<u8>,
-    ) -> Result<(), SessionError> {
-        let mut batch = Batch::default();
-        batch.push(&out.into());
-        self.write(stream, batch).await
-    }
-
-    async fn write(&self, stream: &mut (impl AsyncWrite + Unpin + Send), mut batch: Batch) -> Result<(), SessionError> {
-        #[cfg(feature = "fault-injection")]
-        if let Some(tamper) = self.exchange.cx.hooks.tamper.get() {
-            let frames = tamper.rewrite(batch.take().concat(), stream).await?;
-            batch.push(&frames.into());
-        }
-        write_batch(stream, &mut batch).await.map_err(|error| match error {
-            WriteError::Io(error) => error.into(),
-            WriteError::TimedOut => SessionError::Stuck,
-            WriteError::Closed => io::Error::from(io::ErrorKind::WriteZero).into(),
-        })
-    }
+fn batch_of(frames: Vec<u8>) -> Batch {
+    let mut batch = Batch::default();
+    batch.push(&frames.into());
+    batch
 }
 
 /// Appends the frame, or the head of a frame, that `encode` writes.

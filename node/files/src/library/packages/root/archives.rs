@@ -11,7 +11,7 @@ use banyan_library::{
     unpack::{Installer, Limits, UnpackError, Unpacker},
     version_file::VERSION_FILE,
 };
-use banyan_system::{lock, logging};
+use banyan_system::logging;
 use serde::{Deserialize, Serialize};
 
 use super::{Root, local::Content};
@@ -50,30 +50,29 @@ fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
     has_archive.then(|| hasher.finalize().into())
 }
 
-impl Root {
-    /// The problems found by test installs, each prefixed with its folder.
-    pub(super) fn archive_problems(&self) -> Vec<String> {
-        let checks = lock(&self.checks);
-        let of_folder = |(folder, check): (&String, &Check)| -> Vec<String> {
-            check.problems.iter().map(|problem| format!("{folder}: {problem}")).collect()
-        };
-        checks.iter().flat_map(of_folder).collect()
+impl Check {
+    /// What the test install of `folder` has found, for the user.
+    pub(super) fn problems(&self, folder: &str) -> impl Iterator<Item = String> {
+        self.problems.iter().map(move |problem| format!("{folder}: {problem}"))
     }
+}
 
+impl Root {
     /// Runs test installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
     pub(in crate::library::packages) fn check_archives(&self, cancel: &Cancel) {
         let mut has_changed = false;
-        for folder in std::mem::take(&mut *lock(&self.unchecked)) {
+        let unchecked = std::mem::take(&mut self.state().unchecked);
+        for folder in unchecked {
             let manifest = match self.packages().get(&folder).map(|local| &local.content) {
                 Some(Content::Authored(manifest, ..)) => Some(manifest.clone()),
                 _ => None,
             };
             let fingerprint = manifest.as_deref().and_then(fingerprint);
-            if lock(&self.checks).get(&folder).map(|check| check.fingerprint) == fingerprint {
+            if self.state().checks.get(&folder).map(|check| check.fingerprint) == fingerprint {
                 continue;
             }
             has_changed = true;
-            lock(&self.checks).remove(&folder);
+            self.state().checks.remove(&folder);
             let Some(fingerprint) = fingerprint else { continue };
             let problems = match self.library.try_install(&folder, unpacker(), cancel) {
                 Ok(remarks) => remarks,
@@ -84,17 +83,18 @@ impl Root {
                 Err(_) => continue,
             };
             problems.iter().for_each(|problem| logging::warn!(folder, "{problem}"));
-            lock(&self.checks).insert(folder, Check { fingerprint, problems });
+            self.state().checks.insert(folder, Check { fingerprint, problems });
         }
-        let mut checks = lock(&self.checks);
-        let before = checks.len();
-        checks.retain(|folder, _| self.is_folder(folder));
-        if (has_changed || checks.len() < before) && !self.is_read_only() {
-            let results = checks.clone();
-            drop(checks);
-            if let Err(error) = CHECKS.save(&self.library, &results) {
-                logging::debug!(%error, "archives will be tried again at the next start");
-            }
+        let mut results = self.state().checks.clone();
+        for (folder, _) in results.extract_if(.., |folder, _| !self.is_folder(folder)) {
+            has_changed = true;
+            self.state().checks.remove(&folder);
+        }
+        if has_changed
+            && !self.is_read_only()
+            && let Err(error) = CHECKS.save(&self.library, &results)
+        {
+            logging::debug!(%error, "archives will be tried again at the next start");
         }
     }
 }

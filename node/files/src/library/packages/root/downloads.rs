@@ -172,14 +172,14 @@ impl Root {
 
     /// The peers that had `package` when it was fetched into `folder`.
     pub(crate) fn sources(&self, folder: &str, package: PackageId) -> Vec<PeerId> {
-        let sources = lock(&self.sources);
-        let found = sources.get(folder).filter(|sources| sources.package == package);
+        let state = self.state();
+        let found = state.sources.get(folder).filter(|sources| sources.package == package);
         found.map(|sources| sources.peers.clone()).unwrap_or_default()
     }
 
     /// The folders into which `package` was fetched, according to the record of its sources.
     pub(crate) fn folders_with_sources(&self, package: PackageId) -> Vec<String> {
-        lock(&self.sources).iter().filter(|(_, it)| it.package == package).map(|(folder, _)| folder.clone()).collect()
+        self.state().sources.iter().filter(|(_, it)| it.package == package).map(|(folder, _)| folder.clone()).collect()
     }
 
     /// Saves the `peers` that had `package` when it was fetched into `folder`. Blocks.
@@ -189,16 +189,21 @@ impl Root {
         package: PackageId,
         mut peers: Vec<PeerId>,
     ) -> Result<(), LibraryError> {
-        let mut sources = lock(&self.sources);
+        let _alone = lock(&self.lists_lock);
         peers.truncate(SOURCES_MAX);
-        sources.insert(folder.to_owned(), Sources { package, peers });
+        let mut sources = {
+            let known = &mut self.state().sources;
+            known.insert(folder.to_owned(), Sources { package, peers });
+            known.clone()
+        };
         // The file may have been unreadable when the root was opened.
         let saved: BTreeMap<String, Sources> = SOURCES.load(&self.library, &self.path)?;
         for (folder, earlier) in saved {
             sources.entry(folder).or_insert(earlier);
         }
         sources.retain(|other, _| other == folder || self.library.place(other).is_ok_and(|place| place.is_some()));
-        SOURCES.save(&self.library, &*sources)
+        self.state().sources.clone_from(&sources);
+        SOURCES.save(&self.library, &sources)
     }
 }
 

@@ -12,11 +12,13 @@ mod received_folders;
 mod removed;
 mod rewritten;
 mod scanning;
+mod state;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
+    mem::DropGuard,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -26,7 +28,6 @@ use std::{
 };
 
 use banyan_library::{
-    ReceivedFolder,
     manifest::{Manifest, PackageId},
     scan::{self, Index, ScanError},
     store::{Store, path_of, write_new},
@@ -37,20 +38,21 @@ use banyan_system::{lock, logging, platform::files::canonical};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::{
+    archives::CHECKS,
+    changes::{Change, ScanReason},
+    downloads::SOURCES,
+    scanning::Hashes,
+    state::State,
+};
 pub(crate) use self::{
     archives::unpacker,
     downloads::{DownloadParams, folder_for, is_named_after},
     local::{Content, Local, differences, list_paths},
 };
-use self::{
-    archives::{CHECKS, Checks},
-    changes::{Change, Changes, ScanReason},
-    downloads::{SOURCES, Sources},
-    scanning::{Hashes, Remarks},
-};
 use crate::{
     fs_store::FsStore,
-    library::{context::Context, error::LibraryError},
+    library::{context::Context, error::LibraryError, meters::Stage},
 };
 
 /// The version given to a folder that the user turns into a package.
@@ -60,10 +62,6 @@ const INDEX_FILE: &str = ".banyan/index";
 /// The number of checks of whether a closed root is still in use, and the interval between them.
 const RELEASE_CHECKS: u32 = 100;
 const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Maximum number of folder problems reported for a root.
-const PROBLEMS_MAX: usize = 32;
-/// Maximum number of folders without a version file that are reported.
-const UNSHARED_MAX: usize = 64;
 
 /// A fault that affects a whole root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,35 +84,17 @@ pub(crate) type DiskLibrary = transaction::Library<FsStore>;
 pub(crate) struct Root {
     pub(crate) path: PathBuf,
     pub(crate) library: Arc<DiskLibrary>,
-    /// The packages, by folder.
-    packages: Mutex<BTreeMap<String, Local>>,
-    /// The records of what was sent, by the path of its top. Those that are there are also in `packages`.
-    received_folders: Mutex<BTreeMap<String, Arc<ReceivedFolder>>>,
-    /// The problems and notes, by folder; folders without any are omitted.
-    remarks: Mutex<BTreeMap<String, Remarks>>,
-    /// The root's current faults that concern no single folder, each with its message.
-    faults: Mutex<BTreeMap<Fault, String>>,
-    hashes: Mutex<Hashes>,
-    checks: Mutex<Checks>,
-    /// The folders that were scanned since their last test install.
-    unchecked: Mutex<BTreeSet<String>>,
-    changes: Mutex<Changes>,
-    /// Wakes the task that reads changed folders.
-    pub(super) change_signal: Notify,
-    /// The peers that had each package when it was fetched, by folder.
-    sources: Mutex<BTreeMap<String, Sources>>,
-    /// Held while the record of downloads or of removals is rewritten.
-    lists_lock: Mutex<()>,
-    /// Held while the list of pending on-arrival runs is rewritten.
-    pub(crate) pending_runs_lock: Mutex<()>,
-    /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
-    pub(super) scanning: AtomicBool,
-    /// The package that was last refused as too large for the disk.
-    pub(crate) too_large: Mutex<Option<PackageId>>,
+    state: Mutex<State>,
+    /// Held while one of the root's [list files](super::list_file) is read, changed and saved.
+    pub(crate) lists_lock: Mutex<()>,
+    /// Held by the running operation or scan, which thereby owns the hashes.
+    turn: Arc<tokio::sync::Mutex<Hashes>>,
     /// The number of running or waiting operations. Scans stop while it is not zero, so that operations go first.
     operations: AtomicUsize,
-    /// Held by the running operation or scan.
-    operation_lock: tokio::sync::Mutex<()>,
+    /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
+    pub(super) scanning: AtomicBool,
+    /// Wakes the task that reads changed folders.
+    pub(super) change_signal: Notify,
     pub(crate) closed_token: CancellationToken,
 }
 
@@ -151,22 +131,12 @@ impl Root {
         let root = Self {
             path,
             library,
-            packages: Mutex::default(),
-            received_folders: Mutex::default(),
-            remarks: Mutex::default(),
-            faults: Mutex::default(),
-            hashes: Mutex::new(Hashes::new(index)),
-            checks: Mutex::new(checks),
-            unchecked: Mutex::default(),
-            changes: Mutex::default(),
-            change_signal: Notify::new(),
-            sources: Mutex::new(sources),
+            state: Mutex::new(State { checks, sources, ..State::default() }),
             lists_lock: Mutex::default(),
-            pending_runs_lock: Mutex::default(),
-            scanning: AtomicBool::new(true),
-            too_large: Mutex::default(),
+            turn: Arc::new(Hashes::new(index).into()),
             operations: AtomicUsize::new(0),
-            operation_lock: tokio::sync::Mutex::default(),
+            scanning: AtomicBool::new(true),
+            change_signal: Notify::new(),
             closed_token: CancellationToken::new(),
         };
         root.load_received();
@@ -190,7 +160,7 @@ impl Root {
 
     /// Whether no folder has changes that wait for a scan.
     pub(super) fn is_quiet(&self) -> bool {
-        lock(&self.changes).poll_timeout().is_none()
+        self.state().changes.poll_timeout().is_none()
     }
 
     /// Waits briefly until other tasks have dropped this closed root; dropping the last reference unlocks the folder.
@@ -203,28 +173,29 @@ impl Root {
         }
     }
 
-    pub(crate) fn packages(&self) -> MutexGuard<'_, BTreeMap<String, Local>> {
-        lock(&self.packages)
+    /// The state, which must not be held across IO or another call of the root.
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
     }
 
-    /// The messages for the user: the root's faults, then the problems of its folders, then other notes on the folders.
+    /// The packages as they are now, by folder.
+    pub(crate) fn packages(&self) -> Arc<BTreeMap<String, Local>> {
+        Arc::clone(&self.state().packages)
+    }
+
+    /// The messages for the user.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let faults: Vec<String> = lock(&self.faults).values().cloned().collect();
-        let of_archives = self.archive_problems();
-        let remarks = lock(&self.remarks);
-        let problems = remarks.values().filter_map(|remarks| remarks.problem.as_ref());
-        let all = problems.chain(&of_archives).chain(remarks.values().flat_map(|remarks| &remarks.others));
-        let count = all.clone().count();
-        let told = if count > PROBLEMS_MAX { PROBLEMS_MAX - 1 } else { count };
-        let more = (count > told).then(|| format!("and {} more", count - told));
-        faults.into_iter().chain(all.take(told).cloned()).chain(more).collect()
+        self.state().problems()
     }
 
     /// The root's subfolders that are not packages, but could be made into packages.
     pub(super) fn unshared(&self) -> Vec<String> {
-        let remarks = lock(&self.remarks);
-        let unshared = remarks.iter().filter(|(_, remarks)| remarks.is_unshared);
-        unshared.map(|(folder, _)| folder.clone()).take(UNSHARED_MAX).collect()
+        self.state().unshared()
+    }
+
+    /// Notes that `package` seems too large for the disk. Returns whether it was also the last to seem so.
+    pub(crate) fn is_too_large_again(&self, package: PackageId) -> bool {
+        self.state().too_large.replace(package) == Some(package)
     }
 
     /// Makes a folder a package by writing its version file. A fetched folder becomes the user's own package if the user
@@ -262,26 +233,31 @@ impl Root {
     }
 
     /// Scans the `folder` that was just made a package, and fails if it cannot be one. A version file that `is_new` is then
-    /// removed, so that the user can mend the folder and repeat the command. Blocks.
-    pub(super) fn read_new_package(
-        &self,
-        folder: &str,
+    /// removed, so that the user can mend the folder and repeat the command.
+    pub(super) async fn read_new_package(
+        self: &Arc<Self>,
+        cx: &Context,
+        folder: String,
         is_new: bool,
-        keep_going: &dyn Fn() -> bool,
     ) -> Result<(), LibraryError> {
-        self.read_folder(folder, ScanReason::Requested, keep_going).map_err(|_| LibraryError::Unavailable)?;
-        let problem = lock(&self.remarks).get(folder).and_then(|remarks| remarks.problem.clone());
-        let Some(problem) = problem else { return Ok(()) };
-        if is_new {
-            self.library.store().remove_file(&path_of(folder, VERSION_FILE))?;
-            self.schedule_scan(folder, Change::Final);
-        }
-        Err(LibraryError::BadPackage(problem))
+        let stop = cx.stop.clone();
+        let read = move |root: &Self, hashes: &mut Hashes| {
+            root.read_folder(hashes, &folder, ScanReason::Requested, &|| !stop.is_cancelled())
+                .map_err(|_| LibraryError::Unavailable)?;
+            let problem = root.state().remarks.get(&folder).and_then(|remarks| remarks.problem.clone());
+            let Some(problem) = problem else { return Ok(()) };
+            if is_new {
+                root.library.store().remove_file(&path_of(&folder, VERSION_FILE))?;
+                root.schedule_scan(&folder, Change::Final);
+            }
+            Err(LibraryError::BadPackage(problem))
+        };
+        self.in_turn(cx, read).await
     }
 
     /// Sets `fault` with the message `text`, or clears it if `text` is `None`.
     pub(super) fn set_fault(&self, fault: Fault, text: Option<String>) {
-        let mut faults = lock(&self.faults);
+        let faults = &mut self.state().faults;
         match text {
             Some(text) => faults.insert(fault, text),
             None => faults.remove(&fault),
@@ -306,12 +282,18 @@ impl Root {
         cx: &Context,
         operation: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
+        self.in_turn(cx, |root, _| operation(root)).await
+    }
+
+    async fn in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        cx: &Context,
+        operation: impl FnOnce(&Self, &mut Hashes) -> T + Send + 'static,
+    ) -> T {
         self.operations.fetch_add(1, Ordering::Relaxed);
-        let turn = self.operation_lock.lock().await;
-        let root = Arc::clone(self);
-        let done = cx.spawn_blocking(move || operation(&root)).await;
-        self.operations.fetch_sub(1, Ordering::Relaxed);
-        drop(turn);
+        let root = DropGuard::new(Arc::clone(self), |root| _ = root.operations.fetch_sub(1, Ordering::Relaxed));
+        let (mut hashes, meters) = (Arc::clone(&self.turn).lock_owned().await, Arc::clone(&cx.meters));
+        let done = cx.spawn_blocking(move || meters.time(Stage::Write, || operation(&root, &mut hashes))).await;
         done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
@@ -331,7 +313,7 @@ impl Root {
             return;
         }
         let installed = self.library.installed(folder).is_ok_and(|installed| installed.is_some());
-        if let Some(local) = self.packages().get_mut(folder) {
+        if let Some(local) = Arc::make_mut(&mut self.state().packages).get_mut(folder) {
             local.installed = installed;
         }
     }
@@ -340,8 +322,7 @@ impl Root {
     pub(crate) fn forget_if_gone(&self, folder: &str) -> bool {
         let is_gone = (!self.is_folder(folder) || self.has_kept_files(folder)) && self.received(folder).is_none();
         if is_gone {
-            self.packages().remove(folder);
-            lock(&self.remarks).remove(folder);
+            self.state().forget_folder(folder);
         }
         is_gone
     }
@@ -378,7 +359,7 @@ impl Root {
     /// Computes the manifest of a user-created package by hashing all its files, ignoring cached hashes. Blocks.
     pub(crate) fn hash_again(&self, folder: &str, read: &mut dyn FnMut(u64) -> bool) -> Result<Manifest, LibraryError> {
         let dir = self.library.place(folder)?.ok_or_else(|| LibraryError::NotFound(folder.to_owned()))?;
-        let mut index = lock(&self.hashes).index.without_hashes();
+        let mut index = self.turn.blocking_lock().index.without_hashes();
         scan::scan(self.library.store(), &dir, &mut index, 0, read).map_err(|error| match error {
             ScanError::Store(error) => error.into(),
             error => LibraryError::BadPackage(error.to_string()),

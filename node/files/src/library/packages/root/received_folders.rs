@@ -3,7 +3,7 @@
 //! Each has a record of what was sent, and is known by its *top*, its path within the shared folder. One may lie inside
 //! another, if a part was sent by itself later.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use banyan_library::{
     InnerFolders, ReceivedFolder,
@@ -13,7 +13,7 @@ use banyan_library::{
     transaction::{Audit, TransactionError},
     version_file::Title,
 };
-use banyan_system::{lock, logging};
+use banyan_system::logging;
 
 use super::{
     Root,
@@ -28,7 +28,8 @@ impl Root {
             Ok(received_folders) => {
                 for received in received_folders {
                     let top = received.location.top.clone();
-                    if let Some(before) = lock(&self.received_folders).insert(top.clone(), Arc::new(received)) {
+                    let before = self.state().received_folders.insert(top, Arc::new(received));
+                    if let Some(before) = before {
                         self.schedule_scan(&before.location.top, Change::Final);
                     }
                 }
@@ -39,7 +40,7 @@ impl Root {
 
     /// The record of the received folder at `top`, unless that is gone or a package has taken its place. Blocks.
     pub(crate) fn received(&self, top: &str) -> Option<Arc<ReceivedFolder>> {
-        let received = lock(&self.received_folders).get(top).cloned()?;
+        let received = self.state().received_folders.get(top).cloned()?;
         self.library.store().metadata(top).ok()??;
         if self.library.owned(top).is_ok_and(|owned| owned.is_some()) {
             return None;
@@ -58,29 +59,27 @@ impl Root {
 
     /// The records of the received folders that are there. Blocks.
     pub(crate) fn all_received(&self) -> Vec<Arc<ReceivedFolder>> {
-        let tops: Vec<String> = lock(&self.received_folders).keys().cloned().collect();
+        let tops: Vec<String> = self.state().received_folders.keys().cloned().collect();
         tops.iter().filter_map(|top| self.received(top)).collect()
     }
 
     /// The received folders that lie within the folder `top`. Blocks.
     pub(crate) fn received_within(&self, top: &str) -> InnerFolders {
-        let below = format!("{top}/");
-        let tops = tops_below(&lock(&self.received_folders), &below);
-        tops.iter().filter_map(|inner| Some((inner[below.len()..].to_owned(), self.received(inner)?))).collect()
+        let tops = self.state().tops_within(top);
+        tops.iter().filter_map(|inner| Some((inner[top.len() + 1..].to_owned(), self.received(inner)?))).collect()
     }
 
     /// Whether a received folder is on record within the folder `top`.
     pub(crate) fn has_received_within(&self, top: &str) -> bool {
-        !tops_below(&lock(&self.received_folders), &format!("{top}/")).is_empty()
+        !self.state().tops_within(top).is_empty()
     }
 
     /// Deletes the records of the received folders within `outer` that it `overlaps`. Also those of received folders that are
     /// gone, if `outer` brings their tops back. Blocks.
     pub(crate) fn forget_received_in(&self, outer: &ReceivedFolder, overlaps: &[String]) -> Result<(), StoreError> {
-        let below = format!("{}/", outer.location.top);
-        let tops = tops_below(&lock(&self.received_folders), &below);
+        let tops = self.state().tops_within(&outer.location.top);
         for top in tops {
-            let path = &top[below.len()..];
+            let path = &top[outer.location.top.len() + 1..];
             if outer.has(path) || overlaps.iter().any(|overlap| overlap == path) {
                 self.library.delete_record(&top)?;
                 self.forget_received(&top);
@@ -116,7 +115,7 @@ impl Root {
     /// Lists `received`. It is compared with the disk unless it `is_whole`. Blocks.
     pub(crate) fn set_received(&self, received: Arc<ReceivedFolder>, is_whole: bool) -> Option<Local> {
         let top = received.location.top.clone();
-        lock(&self.received_folders).insert(top.clone(), Arc::clone(&received));
+        self.state().received_folders.insert(top.clone(), Arc::clone(&received));
         let local = if is_whole { self.listed(received, Audit::default()) } else { self.read_received(received) };
         match &local {
             Ok(local) => self.set_local(&top, local.clone()),
@@ -124,7 +123,7 @@ impl Root {
         }
         // The received folders around it may have been scanned when it had its new files, but no record yet.
         for (at, _) in top.match_indices('/') {
-            if lock(&self.received_folders).contains_key(&top[..at]) {
+            if self.state().received_folders.contains_key(&top[..at]) {
                 self.schedule_scan(&top[..at], Change::Final);
             }
         }
@@ -133,9 +132,9 @@ impl Root {
 
     /// Forgets the received folder at `top`, which was removed.
     pub(crate) fn forget_received(&self, top: &str) {
-        lock(&self.received_folders).remove(top);
-        self.packages().remove(top);
-        lock(&self.remarks).remove(top);
+        let mut state = self.state();
+        state.received_folders.remove(top);
+        state.forget_folder(top);
     }
 
     /// Compares `received` with the disk. What differs within an inner received folder is on the record of that one. Blocks.
@@ -161,25 +160,9 @@ impl Root {
 
     /// Schedules the scan of each received folder that has a file at or below the changed path with the names `parts`.
     pub(super) fn on_change_in_received(&self, parts: &[&str]) {
-        let path = parts.join("/");
-        let below = format!("{path}/");
-        let received_folders = lock(&self.received_folders);
-        let mut tops = tops_below(&received_folders, &below);
-        for depth in 1..=parts.len() {
-            let top = parts[..depth].join("/");
-            if received_folders.get(&top).is_some_and(|received| received.has(&parts[depth..].join("/"))) {
-                tops.push(top);
-            }
-        }
-        drop(received_folders);
+        let tops = self.state().tops_with(parts);
         for top in tops {
             self.schedule_scan(&top, Change::Final);
         }
     }
-}
-
-/// The tops of the `received_folders` that begin with `prefix`.
-fn tops_below(received_folders: &BTreeMap<String, Arc<ReceivedFolder>>, prefix: &str) -> Vec<String> {
-    let from_there = received_folders.range(prefix.to_owned()..).map(|(top, _)| top);
-    from_there.take_while(|top| top.starts_with(prefix)).cloned().collect()
 }

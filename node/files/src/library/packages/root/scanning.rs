@@ -20,13 +20,14 @@ use banyan_library::{
     },
     version_file::{Title, TitleError, VERSION_FILE, VERSION_FILE_BYTES_MAX, is_version_file_name},
 };
-use banyan_system::{lock, logging};
+use banyan_system::logging;
 
 use super::{
     INDEX_FILE, Interrupted, Root,
     changes::{Change, QUIET_UNMARKED, ScanReason},
     local::{Content, Local},
     now_ns,
+    state::Remarks,
 };
 
 /// Minimum interval between saves of the hash index, which covers all packages and is large. A full scan ignores the
@@ -37,18 +38,6 @@ const SAVE_EVERY: Duration = Duration::from_secs(30);
 const TRICKLE_BYTES: u64 = 64 * 1024;
 /// The version of a fetched package whose version file and receipt are both gone.
 const UNKNOWN_VERSION: &str = "0";
-
-/// The problems and notes about one folder, for the user.
-#[derive(Debug, Default)]
-pub(crate) struct Remarks {
-    /// The reason why the folder is not shared.
-    pub(super) problem: Option<String>,
-    pub(super) others: Vec<String>,
-    /// Whether the folder is not a package, but could be made into one.
-    pub(super) is_unshared: bool,
-    /// The folder's file count and size in bytes at the last check, while it is being written.
-    busy: Option<(usize, u64)>,
-}
 
 /// The hashes of a root's files, and whether they are saved.
 #[derive(Debug)]
@@ -89,57 +78,58 @@ pub(crate) enum ReadError {
 impl Root {
     /// Scans every folder, but stops early if an operation is waiting. Blocks for as long as the disk needs.
     pub(in crate::library::packages) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
-        let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
+        let Ok(mut hashes) = self.turn.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
         self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
         let Ok(entries) = entries else {
             self.scanning.store(false, Ordering::Relaxed);
             return Ok(());
         };
-        let received_folders: BTreeSet<String> = lock(&self.received_folders).keys().cloned().collect();
+        let received_folders: BTreeSet<String> = self.state().received_folders.keys().cloned().collect();
         let is_there = |folder: &str| {
             received_folders.contains(folder) || entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok()
         };
-        self.packages().retain(|folder, _| is_there(folder));
-        lock(&self.remarks).retain(|folder, _| is_there(folder));
-        {
-            // Keep the hashes of every existing folder, even of one that cannot be read right now.
-            let mut hashes = lock(&self.hashes);
-            let before = hashes.index.len();
-            hashes.index.retain_packages(is_there);
-            hashes.is_saved &= hashes.index.len() == before;
-            hashes.saved_at = None;
-        }
+        self.state().retain_folders(is_there);
+        // Keep the hashes of every existing folder, even of one that cannot be read right now.
+        let before = hashes.index.len();
+        hashes.index.retain_packages(is_there);
+        hashes.is_saved &= hashes.index.len() == before;
+        hashes.saved_at = None;
         let names = entries.into_iter().map(|entry| entry.name).filter(|name| !name.starts_with('.'));
         let names = names.filter(|name| !received_folders.contains(name)).chain(received_folders.iter().cloned());
         let mut due: Vec<(String, ScanReason)> = names.map(|name| (name, ScanReason::Quiet)).collect();
-        due.retain(|(folder, _)| !lock(&self.changes).is_pending(folder));
-        self.read_folders(&due, stop).map_err(|_| Interrupted)
+        due.retain(|(folder, _)| !self.state().changes.is_pending(folder));
+        self.read_folders(&mut hashes, &due, stop).map_err(|_| Interrupted)
     }
 
     /// Scans the changed folders that are due, but stops early if an operation is waiting. Blocks.
     pub(in crate::library::packages) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
-        let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
-        let due = lock(&self.changes).poll_due(Instant::now());
-        self.read_folders(&due, stop).map_err(|done| {
+        let Ok(mut hashes) = self.turn.try_lock() else { return Err(Interrupted) };
+        let due = self.state().changes.poll_due(Instant::now());
+        self.read_folders(&mut hashes, &due, stop).map_err(|done| {
             due[done..].iter().for_each(|(folder, _)| self.schedule_scan(folder, Change::Final));
             Interrupted
         })
     }
 
     /// Scans the `due` folders. If interrupted, returns the number of completed folders as the error.
-    fn read_folders(&self, due: &[(String, ScanReason)], stop: &dyn Fn() -> bool) -> Result<(), usize> {
+    fn read_folders(
+        &self,
+        hashes: &mut Hashes,
+        due: &[(String, ScanReason)],
+        stop: &dyn Fn() -> bool,
+    ) -> Result<(), usize> {
         let keep_going = || self.operations.load(Ordering::Relaxed) == 0 && !stop();
         self.scanning.store(true, Ordering::Relaxed);
-        let interrupted =
-            due.iter().position(|(folder, due)| !keep_going() || self.read_folder(folder, *due, &keep_going).is_err());
-        self.save_index();
+        let interrupted = due
+            .iter()
+            .position(|(folder, due)| !keep_going() || self.read_folder(hashes, folder, *due, &keep_going).is_err());
+        self.save_index(hashes);
         self.scanning.store(false, Ordering::Relaxed);
         interrupted.map_or(Ok(()), Err)
     }
 
-    fn save_index(&self) {
-        let mut hashes = lock(&self.hashes);
+    fn save_index(&self, hashes: &mut Hashes) {
         if hashes.is_saved || self.is_read_only() || hashes.saved_at.is_some_and(|at| at.elapsed() < SAVE_EVERY) {
             return;
         }
@@ -148,14 +138,14 @@ impl Root {
         self.set_fault(super::Fault::Index, saved.err().map(|error| error.to_string()));
     }
 
-    /// Scans one folder and records the result. The caller must hold the root's `operation_lock`. Blocks.
+    /// Scans one folder and records the result. Blocks.
     pub(super) fn read_folder(
         &self,
+        hashes: &mut Hashes,
         folder: &str,
         due: ScanReason,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<(), Interrupted> {
-        let mut hashes = lock(&self.hashes);
         let before = hashes.index.part(folder);
         let reading = self.read(folder, due, &mut hashes.index, keep_going);
         if matches!(
@@ -167,7 +157,6 @@ impl Root {
             hashes.index.retain(folder, |_| false);
         }
         hashes.is_saved &= hashes.index.part(folder) == before;
-        drop(hashes);
         let remarks = match reading {
             Ok(Reading::Package(local)) => {
                 self.set_local(folder, local);
@@ -176,7 +165,8 @@ impl Root {
             // The result of the previous scan stays listed.
             Ok(Reading::Busy(size)) => {
                 let others = vec![format!("{folder}: being written; it is read when that has ended")];
-                lock(&self.remarks)
+                self.state()
+                    .remarks
                     .insert(folder.to_owned(), Remarks { others, busy: Some(size), ..Remarks::default() });
                 return Ok(());
             }
@@ -191,8 +181,7 @@ impl Root {
             Err(_) if !keep_going() => return Err(Interrupted),
             Err(error) => Remarks { problem: Some(format!("{folder}: {error}")), ..Remarks::default() },
         };
-        self.packages().remove(folder);
-        self.set_remarks(folder, remarks);
+        self.state().set_folder(folder, None, remarks);
         Ok(())
     }
 
@@ -207,18 +196,7 @@ impl Root {
             _ => local.intact_manifest().and_then(|manifest| windows_names_warning(folder, manifest)),
         };
         let others = foreign.into_iter().chain(self.reserved_folder_warning(folder, &local)).collect();
-        self.set_remarks(folder, Remarks { problem, others, ..Remarks::default() });
-        self.packages().insert(folder.to_owned(), local);
-        lock(&self.unchecked).insert(folder.to_owned());
-    }
-
-    fn set_remarks(&self, folder: &str, remarks: Remarks) {
-        let mut all = lock(&self.remarks);
-        if remarks.problem.is_none() && remarks.others.is_empty() && !remarks.is_unshared {
-            all.remove(folder);
-        } else {
-            all.insert(folder.to_owned(), remarks);
-        }
+        self.state().set_folder(folder, Some(local), Remarks { problem, others, ..Remarks::default() });
     }
 
     fn read(
@@ -272,7 +250,7 @@ impl Root {
         let Some(title) = self.title(&dir, folder)? else { return Ok(Reading::Nothing) };
         let contents = scan::contents(store, &dir)?;
         let size = (contents.files.len(), contents.files.iter().map(|file| file.metadata.size).sum::<u64>());
-        let last = lock(&self.remarks).get(folder).and_then(|remarks| remarks.busy);
+        let last = self.state().remarks.get(folder).and_then(|remarks| remarks.busy);
         let is_trickle = last.is_some_and(|(files, bytes)| files == size.0 && bytes.abs_diff(size.1) < TRICKLE_BYTES);
         if due == ScanReason::Busy && !is_trickle {
             return Ok(Reading::Busy(size));
@@ -283,7 +261,7 @@ impl Root {
             return Ok(Reading::Busy(size));
         }
         let manifest = scan::scan_contents(store, &dir, &contents, index, now_ns(), |_| keep_going())?;
-        if due == ScanReason::Quiet && lock(&self.changes).is_pending(folder) {
+        if due == ScanReason::Quiet && self.state().changes.is_pending(folder) {
             return Ok(Reading::Busy(size));
         }
         let before = self.packages().get(folder).map(|local| local.content.clone());
@@ -438,18 +416,18 @@ impl Root {
 
     /// Handles the loss of file system events by requesting a full scan.
     pub(in crate::library::packages) fn on_overflow(&self) {
-        lock(&self.changes).handle_overflow();
+        self.state().changes.handle_overflow();
         self.change_signal.notify_one();
     }
 
     pub(super) fn schedule_scan(&self, folder: &str, change: Change) {
-        lock(&self.changes).handle_change(Instant::now(), folder, change);
+        self.state().changes.handle_change(Instant::now(), folder, change);
         self.change_signal.notify_one();
     }
 
     /// Returns whether a full scan is needed, and when the next changed folder is due.
     pub(in crate::library::packages) fn poll_changes(&self) -> (bool, Option<Instant>) {
-        let mut changes = lock(&self.changes);
+        let changes = &mut self.state().changes;
         (changes.poll_overflow(), changes.poll_timeout())
     }
 }

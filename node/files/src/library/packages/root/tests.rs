@@ -17,7 +17,7 @@ fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
         file.set_modified(old).expect("sets the time");
     }
     let (root, _) = Root::open(dir.path()).expect("opens");
-    let hashes = || lock(&root.hashes).index.len();
+    let hashes = || root.turn.blocking_lock().index.len();
     root.scan(&|| false).expect("is not interrupted");
     assert_eq!((hashes(), root.problems().len()), (2, 0));
     symlink("/nowhere", game.join("link")).expect("links");
@@ -104,8 +104,10 @@ fn users_file_whose_name_is_no_text_is_kept() {
 
 /// Makes the changes that are pending due, and reads them.
 fn read_changes(root: &Root) -> Vec<String> {
-    let due = lock(&root.changes).poll_due(std::time::Instant::now() + changes::QUIET_UNMARKED);
-    due.iter().for_each(|(folder, due)| root.read_folder(folder, *due, &|| true).expect("is not interrupted"));
+    let due = root.state().changes.poll_due(std::time::Instant::now() + changes::QUIET_UNMARKED);
+    due.iter().for_each(|(folder, due)| {
+        root.read_folder(&mut root.turn.blocking_lock(), folder, *due, &|| true).expect("is not interrupted")
+    });
     due.into_iter().map(|(folder, _)| folder).collect()
 }
 
@@ -136,7 +138,8 @@ fn folder_is_not_listed_while_it_grows_but_while_a_program_logs_in_it() {
     fs::write(game.join(VERSION_FILE), "version=1").expect("writes");
     let is_listed_after = |file: &str, text: &str| {
         fs::write(game.join(file), text).expect("writes");
-        root.read_folder("game", ScanReason::Busy, &|| true).expect("is not interrupted");
+        root.read_folder(&mut root.turn.blocking_lock(), "game", ScanReason::Busy, &|| true)
+            .expect("is not interrupted");
         root.packages().contains_key("game")
     };
     assert!(!is_listed_after("1.pak", "one") && !is_listed_after("2.pak", "two") && !is_listed_after("log", "a"));

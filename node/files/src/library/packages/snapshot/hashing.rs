@@ -20,7 +20,11 @@ use super::{
     listing::{Listing, Unread},
 };
 use crate::{
-    library::{error::LibraryError, packages::root::now_ns},
+    library::{
+        error::LibraryError,
+        meters::{Meters, Stage},
+        packages::root::now_ns,
+    },
     parallel,
 };
 
@@ -42,6 +46,7 @@ pub(crate) struct SentHashes {
     /// By source; the newest source is last.
     recent: Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>,
     data_dir: Option<PathBuf>,
+    meters: Arc<Meters>,
 }
 
 /// The hashes of the files of a listing.
@@ -67,8 +72,8 @@ impl Hashed {
 }
 
 impl SentHashes {
-    pub(crate) fn new(data_dir: Option<&Path>) -> Self {
-        Self { recent: Mutex::default(), data_dir: data_dir.map(Path::to_owned) }
+    pub(crate) fn new(data_dir: Option<&Path>, meters: Arc<Meters>) -> Self {
+        Self { recent: Mutex::default(), data_dir: data_dir.map(Path::to_owned), meters }
     }
 
     fn file_of(&self, listing: &Listing) -> Option<PathBuf> {
@@ -95,7 +100,7 @@ impl SentHashes {
         let (mut hashed, unknown) = look_up(files, &known);
         let is_settled = |file: &usize| listed.at(*file).stamp.is_settled(begun_ns);
         let dirty = write_back(files, unknown.iter().copied().filter(is_settled), begun_ns, keep_going);
-        hash(files, &unknown, &mut hashed, keep_going)?;
+        hash((files, &unknown), &mut hashed, &self.meters, keep_going)?;
 
         let is_lasting = |file: &usize| is_settled(file) && !dirty.contains(file) && !hashed.unread.contains_key(file);
         let lasting = (0..listed.len()).filter(is_lasting);
@@ -180,9 +185,14 @@ fn write_back(
 
 /// Reads the files with the ascending indices `which`, and completes `hashed`. The threads take neighbouring pieces, so a
 /// disk still reads nearly in order. Blocks.
-fn hash(files: &Files, which: &[usize], hashed: &mut Hashed, keep_going: KeepGoing<'_>) -> Result<(), LibraryError> {
+fn hash(
+    (files, which): (&Files, &[usize]),
+    hashed: &mut Hashed,
+    meters: &Meters,
+    keep_going: KeepGoing<'_>,
+) -> Result<(), LibraryError> {
     let Hashed { pieces, starts, unread } = hashed;
-    let threads = parallel::threads().min(which.iter().map(|file| (starts[file + 1] - starts[*file]) as usize).sum());
+    let threads = parallel::cores().min(which.iter().map(|file| (starts[file + 1] - starts[*file]) as usize).sum());
     let (mut rest, mut passed) = (&mut Arc::make_mut(pieces)[..], 0);
     let queue = Mutex::new(which.iter().flat_map(|&file| {
         let (start, end) = (starts[file] as usize, starts[file + 1] as usize);
@@ -203,15 +213,18 @@ fn hash(files: &Files, which: &[usize], hashed: &mut Hashed, keep_going: KeepGoi
             if offset > 0 && lock(&unread).contains_key(&file) {
                 continue;
             }
-            let opened = match open.take() {
-                Some((last, opened)) if last == file => Ok(opened),
-                _ => files.open(file),
-            };
             let size = files.listing.files.at(file).stamp.size;
             let bytes = &mut buffer[..(size - offset).min(PIECE_BYTES.into()) as usize];
-            match opened.and_then(|opened| files.read((file, opened.as_ref()), offset, bytes).map(|()| opened)) {
+            let read = || {
+                let opened = match open.take() {
+                    Some((last, opened)) if last == file => opened,
+                    _ => files.open(file)?,
+                };
+                files.read((file, opened.as_ref()), offset, bytes).map(|()| opened)
+            };
+            match meters.time(Stage::Read, read) {
                 Ok(opened) => {
-                    *slot = hash_piece(size, offset, bytes);
+                    *slot = meters.time(Stage::Hash, || hash_piece(size, offset, bytes));
                     open = Some((file, opened));
                 }
                 Err(ReadFault::OfFile(why)) => drop(lock(&unread).insert(file, why)),

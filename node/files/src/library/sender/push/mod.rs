@@ -38,6 +38,7 @@ use crate::library::{
     error::LibraryError,
     exchange::{Attachment, Command, EVENT_QUEUE_MAX, PushReceiver, SourceEvent},
     jobs::{Job, Kind},
+    meters::{Reading, Stage},
     packages::{Held, Selector},
     port::Rows,
     receiver::IncomingPush,
@@ -127,6 +128,8 @@ struct Push {
     transfer: Option<Arc<Transfer>>,
     /// During a round: the pieces offered to each target. The server reads them.
     offers: Option<watch::Sender<Offers>>,
+    /// The meters at the start of the work for the present wave, if that has begun.
+    begun: Option<Reading>,
 }
 
 impl Push {
@@ -144,6 +147,7 @@ impl Push {
             left_out: BTreeMap::new(),
             transfer: None,
             offers: None,
+            begun: None,
         }
     }
 
@@ -172,6 +176,8 @@ impl Push {
     async fn wave(&mut self) -> Result<(), LibraryError> {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
         self.job.set_bytes(bytes * done as u64, bytes * (done + self.targets.pending().count()) as u64);
+        let meters = Arc::clone(&self.sender.cx.meters);
+        let begun = self.begun.take().unwrap_or_else(|| meters.read());
         let (me, mut wave) = (self.sender.cx.me, self.targets.begin_round(Instant::now()));
         if wave.contains(&me) {
             wave.retain(|peer| *peer != me);
@@ -181,7 +187,7 @@ impl Push {
         let offers = self.offers.insert(watch::Sender::new(offers));
         self.sender.exchange.set_offers(&self.job, Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
-        let result = self.follow(wave, &events, &mut inbox).await;
+        let result = meters.time_task(Stage::Schedule, self.follow(wave, &events, &mut inbox)).await;
         drop(inbox);
         if let Some(own) = self.own.take() {
             own.withdraw();
@@ -196,7 +202,7 @@ impl Push {
                 target.bytes = offers.have_bytes(peer);
             }
         }
-        self.collect_reports(&answered).await;
+        self.collect_reports(&answered, &begun).await;
         result
     }
 
@@ -297,8 +303,11 @@ impl Push {
 
     /// Offers more pieces to the targets.
     fn offer_pieces(&self) {
-        let mut count = 0;
-        self.change_offers(|offers| count = std::iter::from_fn(|| offers.poll_offer(Instant::now())).count());
+        let (mut count, connections) = (0, self.sender.exchange.connections());
+        self.change_offers(|offers| {
+            offers.set_connections(connections);
+            count = std::iter::from_fn(|| offers.poll_offer(Instant::now())).count();
+        });
         if count > 0 {
             self.sender.exchange.announce();
         }

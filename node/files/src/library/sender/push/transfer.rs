@@ -11,11 +11,11 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Change, Condition, Ending, Known, Place, PushReport, Query, Recipient, Rounds, Step, TargetTable,
+    Change, Condition, Ending, Known, Place, PushReport, Query, Recipient, Resource, Rounds, Step, TargetTable, Usage,
     path::PATH_BYTES_MAX, raw_names::shown,
 };
 use banyan_proto::views::{
-    library::SourceView,
+    library::{LimitView, SourceView},
     sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 use banyan_system::{lock, problems::Kind, text::some_of};
@@ -26,12 +26,15 @@ use super::{NAMED_MAX, Push};
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
+    meters::Reading,
     sender::{Sender, Transfer},
 };
 
 const OFFER_STALLED: Kind = Kind::error("offer_stalled");
 /// Maximum number of skipped paths that a job lists.
 const SKIPPED_LISTED_MAX: usize = 1000;
+/// What has limited a shorter transfer is not told: its round trips take most of the time.
+const JUDGED_AFTER: Duration = Duration::from_secs(1);
 /// The reason given for a target whose identity two machines have.
 const TWINS: &str = "two machines have its identity, and at most one was reached: its data directory was copied; \
                      on the clone, stop the node and remove the file `identity` there";
@@ -44,7 +47,7 @@ impl Sender {
             targets.add_done(peer);
         }
         let mut push = Push::new(Arc::clone(&self), job, Arc::clone(&transfer.snapshot.manifest), targets);
-        push.transfer = Some(Arc::clone(&transfer));
+        (push.transfer, push.begun) = (Some(Arc::clone(&transfer)), Some(transfer.begun.clone()));
         let result = push.serve_all().await;
         let mut result = push.record_for_late_receivers(&push.current(), result).await;
         if result.is_ok() && !push.left_out.is_empty() {
@@ -138,6 +141,7 @@ impl Push {
                     rounds.handle_recorded(Instant::now(), &mut self.targets, condition)
                 }
                 Step::Wait(time) => {
+                    self.begun = None;
                     let result = self.wait(time).await;
                     rounds.handle_waited(&self.targets, result, self.condition())
                 }
@@ -207,22 +211,47 @@ impl Push {
         self.sender.remember_receivers(took).await;
     }
 
-    /// Asks each of `targets` what this command has done there, if this is the push of a transfer.
-    pub(super) async fn collect_reports(&mut self, targets: &[PeerId]) {
+    /// Asks each of `targets` what this command has done there, if this is the push of a transfer. Notes what has limited the
+    /// work that has `begun` at that reading.
+    pub(super) async fn collect_reports(&mut self, targets: &[PeerId], begun: &Reading) {
         let Some(transfer) = &self.transfer else { return };
+        let (took, mut usages) =
+            (begun.at.elapsed(), vec![(self.sender.cx.me, self.sender.cx.meters.usage_since(begun))]);
         let query = Query::PushReport(self.manifest.id());
         let reports = join_all(targets.iter().map(|peer| self.sender.exchange.ask(*peer, query))).await;
         for (peer, report) in targets.iter().zip(reports) {
-            let (Some(target), Some(PushReport { place, remark, outcome })) = (self.targets.get_mut(peer), report)
+            let (Some(target), Some(PushReport { place, remark, outcome, usage })) =
+                (self.targets.get_mut(peer), report)
             else {
                 continue;
             };
             target.outcome = outcome.filter(|outcome| outcome.serial == transfer.snapshot.terms.serial);
+            usages.extend(usage.filter(|_| target.outcome.is_some()).map(|usage| (*peer, usage)));
             if target.is_done() {
                 target.place = place.filter(|(Place::Folder(path) | Place::Inbox(path))| path.len() <= PATH_BYTES_MAX);
                 target.remark = Some(remark).filter(|remark| remark.len() <= PATH_BYTES_MAX);
             }
         }
+        let limit = Usage::limit(took, &usages).filter(|_| took >= JUDGED_AFTER);
+        // This node's catalogs have only the labels of its peers.
+        let own =
+            if limit.is_some() { self.sender.cx.port.rows(None).await.and_then(|rows| rows.own.label) } else { None };
+        self.job.findings().limit = limit.map(|limit| self.limit_view(limit, own));
+    }
+
+    fn limit_view(&self, (node, resource): (PeerId, Resource), own_label: Option<String>) -> LimitView {
+        let name = |peer: PeerId| {
+            own_label
+                .clone()
+                .filter(|_| peer == self.sender.cx.me)
+                .unwrap_or_else(|| self.sender.packages.name_of(&peer))
+        };
+        let (resource, to) = match resource {
+            Resource::Processors => ("processors", None),
+            Resource::Disk => ("disk", None),
+            Resource::Network(to) => ("network", Some(name(to))),
+        };
+        LimitView { resource: resource.to_owned(), node: name(node), to }
     }
 
     /// Updates the job's receivers, if this is the push of a transfer. `views` has the targets, then the unknown choices.
