@@ -134,7 +134,7 @@ impl LibraryError {
             Self::NotOwned(_) => "move it away and try again",
             Self::NotInstalled(_) => "install it first: banyan library install",
             Self::BadPackage(_) => "the package's author has to fix it",
-            Self::Damaged(_) => "`banyan library get` repairs it, and keeps your files",
+            Self::Damaged(_) => "repair it with `banyan library get`, or have it sent again; your files are kept",
             Self::BadRoot(_) => "choose an existing folder that you can write to",
             Self::Io(_) => "check the disk and the node's log",
             Self::Cancelled => "try again",

@@ -57,8 +57,10 @@ pub struct Meters {
 #[derive(Debug, Clone)]
 pub(crate) struct Reading {
     pub(crate) at: Instant,
-    /// The clocks of all that may run out of processors: the machine, this process's share, and the tasks of the connections.
-    processors: [Duration; 4],
+    /// The processor time of this process, and that of its connections in each direction.
+    running: [Duration; 3],
+    /// For how long each thread has waited for a processor. The machine's load would not tell whether the node needs one.
+    queued: BTreeMap<u32, Duration>,
     disk: Duration,
     links: BTreeMap<PeerId, (Weak<Stopwatch>, Duration)>,
 }
@@ -128,14 +130,13 @@ impl Meters {
 
     pub(crate) fn read(&self) -> Reading {
         let at = Instant::now();
-        let own = Duration::from_secs_f64(process::cpu_seconds() / parallel::cores() as f64);
-        let [send, receive] =
-            [Stage::Send, Stage::Receive].map(|stage| self.stage_time(stage) / CONNECTIONS_MAX as u32);
+        let own = Duration::from_secs_f64(process::cpu_seconds());
         let link =
             |(peer, full): (&PeerId, &Weak<Stopwatch>)| Some((*peer, (Weak::clone(full), full.upgrade()?.total(at))));
         Reading {
             at,
-            processors: [process::machine_time().unwrap_or_default(), own, send, receive],
+            running: [own, self.stage_time(Stage::Send), self.stage_time(Stage::Receive)],
+            queued: process::run_queue_times(),
             disk: self.disk.total(at),
             links: lock(&self.links).iter().filter_map(link).collect(),
         }
@@ -144,15 +145,19 @@ impl Meters {
     /// How busy this node has been since the reading `before`.
     pub(crate) fn usage_since(&self, before: &Reading) -> Usage {
         let now = self.read();
-        let processors = now.processors.iter().zip(before.processors).map(|(now, before)| now.saturating_sub(before));
+        let [own, send, receive] =
+            std::array::from_fn(|clock| now.running[clock].saturating_sub(before.running[clock]));
+        let queued =
+            now.queued.iter().map(|(id, time)| time.saturating_sub(before.queued.get(id).copied().unwrap_or_default()));
+        let of_all_cores = (own + queued.sum::<Duration>()) / parallel::cores() as u32;
         let links = now.links.iter().map(|(peer, (stopwatch, time))| {
             let earlier = before.links.get(peer).filter(|(earlier, _)| earlier.ptr_eq(stopwatch));
             (*peer, time.saturating_sub(earlier.map_or(Duration::ZERO, |(_, time)| *time)))
         });
         Usage {
-            processors: processors.max().unwrap_or_default(),
+            processors: of_all_cores.max(send.max(receive) / CONNECTIONS_MAX as u32),
             disk: now.disk.saturating_sub(before.disk),
-            network: links.max_by_key(|(_, time)| *time),
+            network: links.filter(|(_, time)| !time.is_zero()).collect(),
         }
     }
 }
@@ -177,7 +182,7 @@ mod tests {
         });
         let (usage, elapsed) = (meters.usage_since(&before), before.at.elapsed());
         assert!((2 * pause..=elapsed).contains(&usage.disk), "{usage:?}");
-        assert!(usage.network.is_some_and(|(to, time)| to == peer && (2 * pause..=elapsed).contains(&time)));
+        assert!(matches!(usage.network[..], [(to, time)] if to == peer && (2 * pause..=elapsed).contains(&time)));
         assert_eq!(meters.stage_time(Stage::Hash), Duration::ZERO);
     }
 }

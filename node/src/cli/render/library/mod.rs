@@ -156,6 +156,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
             ("took", duration(job.took_s)),
         ],
     );
+    text.extend(limit(job).map(|limit| limit + "\n"));
     if let Some(error) = &job.error {
         let hint = error.hint.as_ref().map(|hint| ("hint", hint.clone()));
         let error: Vec<_> = [("error", error.message.clone())].into_iter().chain(hint).collect();

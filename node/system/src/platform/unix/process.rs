@@ -1,6 +1,6 @@
 //! This process's resource use and limits, and its child processes.
 
-use std::{env, ffi::OsString, fs, io, os::unix::process::CommandExt, process, time::Duration};
+use std::{collections::BTreeMap, env, ffi::OsString, fs, io, os::unix::process::CommandExt, process, time::Duration};
 
 use rustix::{
     process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit},
@@ -19,17 +19,15 @@ pub fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// For how long an average processor of this machine has been busy since its start, with the work of any program. `None` if
-/// the system does not report it.
-pub fn machine_time() -> Option<Duration> {
-    /// The unit of `/proc/stat` on all current architectures.
-    const TICK: Duration = Duration::from_millis(10);
-    let text = fs::read_to_string("/proc/stat").ok()?;
-    let mut lines = text.lines().take_while(|line| line.starts_with("cpu"));
-    let ticks: Vec<u64> = lines.next()?.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect();
-    let [user, nice, system, _idle, _io_wait, interrupts, soft_interrupts, stolen, ..] = ticks[..] else { return None };
-    let busy = user + nice + system + interrupts + soft_interrupts + stolen;
-    Some(TICK.mul_f64(busy as f64 / lines.count().max(1) as f64))
+/// For how long each thread of this process was ready to run but had no processor, by its id. Empty if the system does not
+/// report it.
+pub fn run_queue_times() -> BTreeMap<u32, Duration> {
+    let of_thread = |thread: io::Result<fs::DirEntry>| {
+        let thread = thread.ok()?;
+        let nanoseconds = fs::read_to_string(thread.path().join("schedstat")).ok()?.split(' ').nth(1)?.parse().ok()?;
+        Some((thread.file_name().to_str()?.parse().ok()?, Duration::from_nanos(nanoseconds)))
+    };
+    fs::read_dir("/proc/self/task").into_iter().flatten().filter_map(of_thread).collect()
 }
 
 /// The resident memory, in bytes. `None` if the system does not report it.

@@ -1,6 +1,7 @@
 //! This process's resource use and limits, and its child processes.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     io, process,
     sync::LazyLock,
@@ -25,9 +26,9 @@ pub fn thread_time() -> Duration {
     START.elapsed()
 }
 
-/// For how long an average processor of this machine has been busy. Always `None` on Windows.
-pub const fn machine_time() -> Option<Duration> {
-    None
+/// For how long each thread was ready to run but had no processor. Always empty on Windows.
+pub const fn run_queue_times() -> BTreeMap<u32, Duration> {
+    BTreeMap::new()
 }
 
 /// The resident memory, in bytes. `None` if the system does not report it.

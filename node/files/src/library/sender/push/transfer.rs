@@ -4,7 +4,7 @@
 //! changes or more nodes come online.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -215,8 +215,7 @@ impl Push {
     /// work that has `begun` at that reading.
     pub(super) async fn collect_reports(&mut self, targets: &[PeerId], begun: &Reading) {
         let Some(transfer) = &self.transfer else { return };
-        let (took, mut usages) =
-            (begun.at.elapsed(), vec![(self.sender.cx.me, self.sender.cx.meters.usage_since(begun))]);
+        let (took, usage, mut usages) = (begun.at.elapsed(), self.sender.cx.meters.usage_since(begun), BTreeMap::new());
         let query = Query::PushReport(self.manifest.id());
         let reports = join_all(targets.iter().map(|peer| self.sender.exchange.ask(*peer, query))).await;
         for (peer, report) in targets.iter().zip(reports) {
@@ -232,7 +231,7 @@ impl Push {
                 target.remark = Some(remark).filter(|remark| remark.len() <= PATH_BYTES_MAX);
             }
         }
-        let limit = Usage::limit(took, &usages).filter(|_| took >= JUDGED_AFTER);
+        let limit = Usage::limit(took, (self.sender.cx.me, &usage), &usages).filter(|_| took >= JUDGED_AFTER);
         // This node's catalogs have only the labels of its peers.
         let own =
             if limit.is_some() { self.sender.cx.port.rows(None).await.and_then(|rows| rows.own.label) } else { None };
