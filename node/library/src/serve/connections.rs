@@ -161,11 +161,16 @@ impl Tuner {
         Phase::Changing(now)
     }
 
-    /// The same for a step that has failed, which makes the next trial smaller and the next pause longer.
+    /// The same for a step that has failed. If it has added several connections, one is tried at once. Otherwise the next pause
+    /// is longer.
     fn fail(&mut self, now: Totals) -> Phase {
-        let phase = self.step_down(now);
+        let (failed, phase) = (self.count(), self.step_down(now));
         self.is_cautious = true;
-        self.pause_samples = PAUSE_SAMPLES.1.min(self.pause_samples * PAUSE_SAMPLES.2);
+        if failed > self.count() + 1 {
+            self.paused_until = None;
+        } else {
+            self.pause_samples = PAUSE_SAMPLES.1.min(self.pause_samples * PAUSE_SAMPLES.2);
+        }
         phase
     }
 }
@@ -233,7 +238,8 @@ mod tests {
     fn one_connection_is_kept_unless_more_raise_the_rate_of_the_node() {
         let slow = Path { link: 1e6, ..OPEN };
         for (path, guess) in [(slow, 1), (slow, 8), (Path { others: 5, link: 1e7, ..OPEN }, 1)] {
-            assert!(share_of(&counts(guess, &[(path, 300.0)]), 1) > 0.97, "{path:?}");
+            // The first trials take half a minute on so slow a link.
+            assert!(share_of(&counts(guess, &[(path, 300.0)])[3000..], 1) > 0.97, "{path:?}");
         }
         assert_eq!(share_of(&counts(8, &[(Path { flow: 1e7, supply: 5e6, ..OPEN }, 30.0)]), 1), 1.0);
     }
