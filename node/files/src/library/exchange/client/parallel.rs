@@ -8,6 +8,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{serve::connections::CONNECTIONS_MAX, wire::Request};
+use banyan_system::logging;
 use banyan_transport::host::Multiaddr;
 use futures::AsyncWriteExt;
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
@@ -43,6 +44,7 @@ impl Exchange {
             };
             // The peer goes on without connections that do not come.
             if rate < SLOW_RATE && self.is_link_full(peer).await {
+                logging::debug!(%peer, "no parallel connections: the link is full");
                 continue;
             }
             for _ in 0..usize::from(count).min(CONNECTIONS_MAX - 1 - connections.len()) {
@@ -55,6 +57,10 @@ impl Exchange {
 
     /// Whether other connections to `peer` meet a queue too. A limit on each flow would not delay them.
     async fn is_link_full(&self, peer: PeerId) -> bool {
+        #[cfg(feature = "fault-injection")]
+        if self.cx.hooks.connections.get().is_some() {
+            return false;
+        }
         let ((probes, interval, delay_max), mut late) = (QUEUE_PROBES, 0);
         for _ in 0..probes {
             late += usize::from(self.cx.port.queue_delay(peer).await.is_none_or(|delay| delay > delay_max));

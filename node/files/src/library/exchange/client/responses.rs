@@ -13,7 +13,7 @@ use banyan_library::{
     serve::{BLOCK_BYTES, BLOCK_UNIT_BYTES},
     wire::{Block, CHUNK_HEAD_BYTES, Format, Response, WireError},
 };
-use banyan_system::lock;
+use banyan_system::{lock, logging};
 use bytes::Bytes;
 use tokio::{sync::mpsc, time::Instant};
 
@@ -131,6 +131,8 @@ impl Responses {
         if own as f64 >= PARALLEL_SHARE_MIN * (total - before) as f64 {
             // A peer that asks faster than this node can answer goes without.
             let _ = self.connect.try_send(Connect { session, count, rate: own as f64 / since.elapsed().as_secs_f64() });
+        } else {
+            logging::debug!(peer = %self.peer, "no parallel connections: most pieces come from other peers");
         }
     }
 
