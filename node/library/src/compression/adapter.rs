@@ -25,6 +25,8 @@ const SHORT_TRIAL_RATE: f64 = 20e6;
 const FAST_LINK_PIECES: u32 = 12;
 /// On a fast link, compression must raise the rate by this factor.
 const GAIN_MIN: f64 = 1.1;
+/// The time constant of the rates that are compared. On busy processors, single windows differ more than the levels do.
+const RATE_TIME: Duration = Duration::from_secs(1);
 /// The first and the longest pause between two trials. It doubles.
 const TRIAL_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
 
@@ -53,13 +55,21 @@ pub struct Adapter {
     threads: usize,
     level: Level,
     window: Option<Window>,
-    /// The latest rate of plain bytes with and without compression, in bytes a second.
-    rate_on: f64,
-    rate_off: f64,
+    /// The rate of plain bytes with and without compression.
+    rate_on: Average,
+    rate_off: Average,
     /// The mean number of threads that were compressing in the last window.
     busy_threads: f64,
     next_trial: Option<Instant>,
     trial_pause: Duration,
+}
+
+/// An exponential moving average of a rate.
+#[derive(Debug, Default)]
+struct Average {
+    bytes: f64,
+    seconds: f64,
+    updated: Option<Instant>,
 }
 
 /// The sums over the pieces that were sent since `begun`.
@@ -89,6 +99,19 @@ impl Level {
     }
 }
 
+impl Average {
+    fn add(&mut self, now: Instant, bytes: f64, seconds: f64) {
+        let age = self.updated.replace(now).map_or(Duration::ZERO, |updated| now - updated);
+        let weight = (-age.div_duration_f64(RATE_TIME)).exp();
+        (self.bytes, self.seconds) = (weight * self.bytes + bytes, weight * self.seconds + seconds);
+    }
+
+    /// In bytes a second; 0 before the first measurement.
+    fn rate(&self) -> f64 {
+        if self.seconds > 0.0 { self.bytes / self.seconds } else { 0.0 }
+    }
+}
+
 impl Window {
     const fn new(begun: Instant) -> Self {
         let (time, best_time) = (Duration::ZERO, f64::INFINITY);
@@ -105,13 +128,13 @@ impl Window {
 impl Adapter {
     /// An adapter for a node that compresses on up to `threads` threads.
     #[must_use]
-    pub const fn new(threads: usize) -> Self {
+    pub fn new(threads: usize) -> Self {
         Self {
             threads,
             level: Level::FASTEST,
             window: None,
-            rate_on: 0.0,
-            rate_off: 0.0,
+            rate_on: Average::default(),
+            rate_off: Average::default(),
             busy_threads: 0.0,
             next_trial: None,
             trial_pause: TRIAL_PAUSES.0,
@@ -155,10 +178,10 @@ impl Adapter {
         let (plain, is_trial_due) = (window.plain_bytes as f64, self.next_trial.is_none_or(|due| due <= now));
         self.busy_threads = window.time.as_secs_f64() / seconds;
         if self.level == Level::OFF {
-            self.rate_off = plain / seconds;
+            self.rate_off.add(now, plain, seconds);
             return if is_trial_due || self.pays() { Level::FASTEST } else { Level::OFF };
         }
-        self.rate_on = plain / seconds;
+        self.rate_on.add(now, plain, seconds);
         if self.level == Level::FASTEST && window.is_link_fast(now) && (is_trial_due || !self.pays()) {
             self.next_trial = Some(now + self.trial_pause);
             self.trial_pause = (2 * self.trial_pause).min(TRIAL_PAUSES.1);
@@ -175,7 +198,7 @@ impl Adapter {
     }
 
     fn pays(&self) -> bool {
-        self.rate_on > GAIN_MIN * self.rate_off
+        self.rate_on.rate() > GAIN_MIN * self.rate_off.rate()
     }
 }
 
@@ -210,11 +233,16 @@ mod tests {
 
         /// The levels of the pieces of half a minute, if each is chosen two pieces ahead.
         fn levels(self) -> Vec<Level> {
+            self.levels_with(|_| 1.0)
+        }
+
+        /// The same if each takes longer by a factor that depends on the time, in seconds.
+        fn levels_with(self, slowdown: impl Fn(f64) -> f64) -> Vec<Level> {
             let (mut adapter, mut levels) = (Adapter::new(self.threads), vec![Level::FASTEST; 2]);
             let (start, mut seconds) = (Instant::now(), 0.0);
             while seconds < 30.0 {
                 let (cost, time) = self.piece(levels[levels.len() - 2]);
-                seconds += time;
+                seconds += time * slowdown(seconds);
                 adapter.on_sent(start + Duration::from_secs_f64(seconds), cost);
                 levels.push(adapter.level());
             }
@@ -236,6 +264,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn compression_stays_off_although_the_rate_of_busy_receivers_varies() {
+        let path = Path { link: 3000.0, threads: 2, ratio: 0.3, receiver: (80.0, 110.0) };
+        let compressed_share = |seed| {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let factors: Vec<f64> = (0..300).map(|_| (2.0 * rng.f64() - 1.0).exp()).collect();
+            let levels = path.levels_with(|seconds| factors[(10.0 * seconds) as usize]);
+            levels.iter().filter(|level| **level != Level::OFF).count() as f64 / levels.len() as f64
+        };
+        let mean = (0..50).map(compressed_share).sum::<f64>() / 50.0;
+        assert!(mean < 0.2, "{mean}");
     }
 
     #[test]
