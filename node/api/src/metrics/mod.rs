@@ -208,14 +208,17 @@ async fn register_library(registry: &mut Registry, node: &Node) {
     registry.register("library_jobs", "Running and recently finished jobs, by state", states);
     let help = "Current throughput of jobs in bytes per second";
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
-    let (meters, stages) = (library.meters(), Family::<Label, Counter<f64, AtomicU64>>::default());
+    let meters = library.meters();
+    let stages = Family::<Label, Counter<f64, AtomicU64>>::default();
     for (stage, name) in Stage::ALL {
         stages.get_or_create(&[("stage", name)]).inc_by(meters.stage_time(stage).as_secs_f64());
     }
     registry.register_with_unit("library_stage", "Processor time of file transfers, by stage", Unit::Seconds, stages);
-    let (help, busy) = ("Time in which a disk was at work for file transfers", meters.disk_time().as_secs_f64());
+    let help = "Time in which a disk was at work for file transfers";
+    let busy = meters.disk_time().as_secs_f64();
     registry.register_with_unit("library_disk_busy", help, Unit::Seconds, ConstCounter::new(busy));
-    let ((sent, received), bytes) = (meters.bytes(), Family::<Label, Counter>::default());
+    let (sent, received) = meters.bytes();
+    let bytes = Family::<Label, Counter>::default();
     for (direction, count) in [("out", sent), ("in", received)] {
         bytes.get_or_create(&[("direction", direction)]).inc_by(count);
     }

@@ -33,7 +33,7 @@ pub(crate) struct Encoded {
     pub(super) segments: Vec<Bytes>,
 }
 
-/// What it takes to encode and decode pieces. Clones share it.
+/// The buffers, cache and meters for encoding and decoding pieces. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Codec {
     pub(super) buffers: Buffers,

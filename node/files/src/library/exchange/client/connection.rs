@@ -26,7 +26,7 @@ use super::{
 };
 use crate::library::{exchange::encoded::Codec, meters::Stage};
 
-/// What the connections of one stream share.
+/// The state that the connections of one stream share.
 pub(super) struct Incoming {
     state: Mutex<(Reorder<Frame>, Responses)>,
     /// Wakes the connections that wait for room in the reorder buffer.
@@ -70,7 +70,8 @@ impl Incoming {
                     if kind == Kind::Chunk { Frame::Chunk(body) } else { Frame::Control(body) }
                 }
             };
-            let (start, ends_large_piece) = (offset, frame.ends_large_piece());
+            let start = offset;
+            let ends_large_piece = frame.ends_large_piece();
             offset = offset.checked_add(HEAD_BYTES as u64 + u64::from(bytes)).ok_or(WireError::Length(bytes))?;
             let mut passing = pin!(self.pass_on(start..offset, frame));
             if let Some(passed) = passing.as_mut().now_or_never() {
@@ -90,7 +91,9 @@ impl Incoming {
 
     async fn pass_on(&self, at: Range<u64>, frame: Frame) -> Result<(), WireError> {
         let mut state = loop {
-            let (advanced, state) = (self.advanced.notified(), self.state.lock().await);
+            // Taken before the check, so that no wake-up is missed.
+            let advanced = self.advanced.notified();
+            let state = self.state.lock().await;
             if state.0.has_room(at.start) {
                 break state;
             }

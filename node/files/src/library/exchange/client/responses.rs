@@ -33,7 +33,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(5);
 /// A peer gets parallel connections only if it has sent this share of all that has arrived. One of three or more peers would
 /// gain at the cost of the others, and take that for a success.
 const PARALLEL_SHARE_MIN: f64 = 0.4;
-/// What has arrived before a peer has paused for this long says nothing of its share now.
+/// The pause after which a peer's share is measured anew.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// A frame of a response.
@@ -49,7 +49,7 @@ pub(super) enum Frame {
 pub(super) struct Connect {
     pub(super) session: u64,
     pub(super) count: u8,
-    /// What has lately come from the peer, in bytes a second.
+    /// The peer's recent rate, in bytes a second.
     pub(super) rate: f64,
 }
 

@@ -55,7 +55,7 @@ pub(super) struct Connections {
     tuner: Tuner,
     /// The number of connections that the peer was last asked for.
     asked: usize,
-    /// What a connection writes in [`RATE_TIME`].
+    /// The bytes that a connection writes in [`RATE_TIME`].
     rate_bytes: f64,
 }
 

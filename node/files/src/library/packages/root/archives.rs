@@ -51,7 +51,7 @@ fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
 }
 
 impl Check {
-    /// What the test install of `folder` has found, for the user.
+    /// The problems that the test install of `folder` has found, for the user.
     pub(super) fn problems(&self, folder: &str) -> impl Iterator<Item = String> {
         self.problems.iter().map(move |problem| format!("{folder}: {problem}"))
     }

@@ -33,7 +33,7 @@ use crate::library::{
 const OFFER_STALLED: Kind = Kind::error("offer_stalled");
 /// Maximum number of skipped paths that a job lists.
 const SKIPPED_LISTED_MAX: usize = 1000;
-/// What has limited a shorter transfer is not told: its round trips take most of the time.
+/// The shortest transfer whose limit is named. Round trips take most of a shorter one.
 const JUDGED_AFTER: Duration = Duration::from_secs(1);
 /// The reason given for a target whose identity two machines have.
 const TWINS: &str = "two machines have its identity, and at most one was reached: its data directory was copied; \
